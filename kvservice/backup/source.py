@@ -19,8 +19,8 @@ from google.protobuf.message import Message
 
 from kvservice.backup.catalog import Snapshot
 from kvservice.backup.errors import BackupError, MixedEndpointsError, NodeError, NotKeptError
-from kvservice.cluster.client import explained
-from kvservice.errors import NewerVersionNeeded
+from kvservice.cluster.client import explained, naming
+from kvservice.errors import NewerVersionNeeded, WrongCluster
 from kvservice.settings.printable import printable
 from redan.backup.v1 import backup_pb2, backup_pb2_grpc
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
@@ -39,6 +39,7 @@ _RETRYABLE: Final = (
     "UNKNOWN",
 )
 """Status codes after which another attempt may succeed."""
+OTHER_CLUSTER: Final = "the address now belongs to a node of another cluster"
 
 Metadata = tuple[tuple[str, str], ...]
 
@@ -64,6 +65,11 @@ class Source:
         """Whether the node was the leader at the last ``refresh``."""
         return self.status.role == cluster_pb2.ROLE_LEADER
 
+    @property
+    def _named(self) -> Metadata:
+        """The metadata for every call but Status."""
+        return naming(self.status.cluster_id, self._metadata)
+
     def __str__(self) -> str:
         return f"{self.status.node} ({'leader' if self.is_leader else 'follower'}, {self.endpoint})"
 
@@ -83,7 +89,7 @@ class Source:
         with self._mapping_errors():
             try:
                 response: backup_pb2.ReadShardsResponse = await self._backup.ReadShards(
-                    request, metadata=self._metadata, timeout=self._timeout_seconds
+                    request, metadata=self._named, timeout=self._timeout_seconds
                 )
             except grpc.aio.AioRpcError as error:
                 if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
@@ -138,7 +144,10 @@ class Source:
         return status
 
     async def _require_same_cluster(self) -> None:
-        """Ask again who answers if the connection broke: gRPC reconnects to whatever is at the address then."""
+        """Ask again who answers if the connection broke: gRPC reconnects to whatever is at the address then.
+
+        A node of 0.6.0 does not look at the id that a call names.
+        """
         self._has_reconnected |= self.channel.get_state() is not grpc.ChannelConnectivity.READY
         if self._has_reconnected and self.status.cluster_id:
             self._require_cluster((await self._ask_status()).cluster_id)
@@ -146,16 +155,16 @@ class Source:
 
     def _require_cluster(self, cluster_id: str) -> None:
         if cluster_id != self.status.cluster_id:
-            raise NodeError(f"{self.endpoint}: the address now belongs to a node of another cluster")
+            raise NodeError(f"{self.endpoint}: {OTHER_CLUSTER}")
 
     async def _call(self, method: Any, request: Message) -> Any:
         await self._require_same_cluster()
         with self._mapping_errors():
-            return await method(request, metadata=self._metadata, timeout=self._timeout_seconds)
+            return await method(request, metadata=self._named, timeout=self._timeout_seconds)
 
     async def _stream(self, method: Any, request: Message) -> AsyncGenerator[Any, None]:
         await self._require_same_cluster()
-        call = method(request, metadata=self._metadata)
+        call = method(request, metadata=self._named)
         try:
             while True:
                 with self._mapping_errors():
@@ -181,6 +190,8 @@ class Source:
             raise NodeError(f"{self.endpoint}: timed out") from None
         except grpc.aio.AioRpcError as error:
             failure = explained(self.endpoint, error)[0]
+            if failure.reason == WrongCluster.reason:
+                raise NodeError(f"{self.endpoint}: {OTHER_CLUSTER}") from None
             if failure.reason == "NOT_KEPT":
                 raise NotKeptError(failure) from None
             if failure.reason == NewerVersionNeeded.reason:

@@ -93,7 +93,8 @@ def watch(
                     complain(f"no node is responding, retrying: {error}")
 
     with suppress(KeyboardInterrupt):
-        with_client(connection, timeout, database, follow)
+        # A restored cluster ends the watch with an error. A client that refused it would wait forever.
+        with_client(connection, timeout, database, follow, follows_restore=True)
     if is_partial:
         raise typer.Exit(EXIT_PARTIAL)
 

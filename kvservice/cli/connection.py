@@ -111,13 +111,14 @@ class Connection:
             self.endpoints, open_channel=self.channel, metadata=self.metadata, timeout_seconds=timeout_seconds
         )
 
-    def client(self, timeout_seconds: float, database: int = 0) -> Client:
-        """Return a client for keys, after ``check``."""
+    def client(self, timeout_seconds: float, database: int = 0, *, follows_restore: bool = False) -> Client:
+        """Return a client for keys, after ``check``. Unless it ``follows_restore``, it stays with one cluster."""
+        from kvservice.grpc.pinned_client import PinnedClient
         from redan_client import Client, Settings
 
         self.check(timeout_seconds)
         settings = Settings(timeout=timeout_seconds, attempt_timeout=min(3.0, timeout_seconds))
-        return Client(
+        return (Client if follows_restore else PinnedClient)(
             self.endpoints, user=self.user, password=self.password, tls=self.tls, database=database, settings=settings
         )
 

@@ -453,11 +453,13 @@ def with_client(
     timeout_seconds: float,
     database: int,
     call: Callable[[Client], T],
+    *,
+    follows_restore: bool = False,
 ) -> T:
     """Run a call with a connected client and return its result. If the call fails, print the error and exit."""
     from redan_client import RedanError
 
-    with connection.client(timeout_seconds, database) as client:
+    with connection.client(timeout_seconds, database, follows_restore=follows_restore) as client:
         try:
             return call(client)
         except RedanError as error:

@@ -3,7 +3,8 @@
 Guarantees: silent or cut-off endpoints are skipped and redirects are followed, all in one timeout. Without a leader, a
 call waits up to LEADER_SECONDS for an election. Every call is safe to retry: add, promote and transfer are idempotent,
 and a second remove reports that the member is gone. An error claims that nothing was changed, without a caveat, only if
-that is true of every attempt. A redirect is followed only to a node of the cluster that sent it.
+that is true of every attempt. A redirect is followed only to a node of the cluster that sent it. Once a response has
+told the cluster's id, every call but Status names it, so that no other cluster at a reused address runs the call.
 Leaves to the caller: printing, and exit codes (cli/ctl).
 """
 
@@ -20,7 +21,7 @@ from google.protobuf.message_factory import GetMessageClass
 from google.rpc import error_details_pb2  # type: ignore[import-untyped]
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
-from kvservice.errors import NotLeader
+from kvservice.errors import NotLeader, WrongCluster
 from redan.backup.v1 import backup_pb2
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
@@ -28,6 +29,8 @@ from redan.repair.v1 import repair_pb2
 from redan.shard.v1 import shard_pb2
 
 NOT_LEADER: Final = NotLeader.reason
+CLUSTER_ID: Final = "redan-cluster-id"
+"""The metadata entry, or HTTP header, by which a call names its cluster (grpc/cluster_ids)."""
 PAUSE_SECONDS: Final = 0.1
 """Pause before all endpoints are tried again."""
 LEADER_SECONDS: Final = 5.0
@@ -54,6 +57,11 @@ class CallFailed(Exception):  # noqa: N818 - it says what happened
         super().__init__(text)
 
 
+def naming(cluster_id: str, metadata: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
+    """Return the metadata of a call that only the cluster with this id may run; any, if the id is empty."""
+    return (*metadata, (CLUSTER_ID, cluster_id)) if cluster_id else metadata
+
+
 def _plain_channel(endpoint: str) -> grpc.Channel:
     # Connect directly, ignoring the proxy variables of the environment.
     return grpc.insecure_channel(endpoint, options=[("grpc.enable_http_proxy", 0)])
@@ -75,20 +83,54 @@ class ClusterClient:
         self._timeout_seconds = timeout_seconds
         self._metadata = metadata
         self._open_channel = open_channel
+        self._cluster_id = ""
+        """The id in the first response that had one."""
+        self._shard_id = ""
+        """The id for the methods that any shard can answer, if it is another."""
 
     def ask(self, endpoint: str, method: str, request: Message, timeout_seconds: float) -> Any:
         """Call one endpoint. Raises grpc.RpcError."""
         with self._open_channel(endpoint) as channel:
-            return self._send(channel, method, request, timeout_seconds)
+            deadline = monotonic() + timeout_seconds
+            try:
+                return self._send(channel, method, request, timeout_seconds)
+            except grpc.RpcError as error:
+                if method not in _OF_ANY_SHARD or explained(endpoint, error)[0].reason != WrongCluster.reason:
+                    raise
+                if not (shard_id := self._other_shard_at(channel, deadline - monotonic())):
+                    raise
+            self._shard_id = shard_id
+            return self._send(channel, method, request, deadline - monotonic())
+
+    def _other_shard_at(self, channel: grpc.Channel, timeout_seconds: float) -> str:
+        """Return a node's cluster id if it is another shard of the known cluster, as behind a load balancer."""
+        try:
+            found: str = self._exchange(channel, "Status", cluster_pb2.StatusRequest(), timeout_seconds).cluster_id
+            shards = self._exchange(channel, "ListShards", shard_pb2.ListShardsRequest(), timeout_seconds, found).shards
+        except grpc.RpcError:
+            return ""
+        return found if (self._shard_id or self._cluster_id) in [shard.cluster_id for shard in shards] else ""
 
     def _send(self, channel: grpc.Channel, method: str, request: Message, timeout_seconds: float) -> Any:
+        """Make a call that names the cluster, and note the cluster's id if it is not known yet."""
+        named = (self._shard_id if method in _OF_ANY_SHARD else "") or self._cluster_id
+        response = self._exchange(channel, method, request, timeout_seconds, "" if method == "Status" else named)
+        if method == "ListShards" and response.shards and not named:
+            self._shard_id = response.shards[0].cluster_id
+        elif not self._cluster_id and (method == "Status" or hasattr(response, "header")):
+            self._cluster_id = (response if method == "Status" else response.header).cluster_id
+        return response
+
+    def _exchange(
+        self, channel: grpc.Channel, method: str, request: Message, timeout_seconds: float, cluster_id: str = ""
+    ) -> Any:
         described = _METHODS[method]
         call = channel.unary_unary(
             f"/{described.containing_service.full_name}/{method}",
             request_serializer=type(request).SerializeToString,
             response_deserializer=GetMessageClass(described.output_type).FromString,
         )
-        return call(request, timeout=timeout_seconds, metadata=self._metadata)
+        return call(request, timeout=timeout_seconds, metadata=naming(cluster_id, self._metadata))
 
     def _ask_leader(self, leader: str, named_by: str, method: str, request: Message, timeout_seconds: float) -> Any:
         """Call the address that a redirect has named. Raises CallFailed if nothing was sent, else grpc.RpcError."""
@@ -112,7 +154,6 @@ class ClusterClient:
         # Half of the time is left for the call itself.
         seconds = min(PROBE_SECONDS, self._timeout_seconds / 2 / len(self._endpoints))
         knows_leader: dict[str, bool] = {}
-        cluster_id = ""
         for endpoint in self._endpoints:
             try:
                 status = self.ask(endpoint, "Status", cluster_pb2.StatusRequest(), seconds)
@@ -120,8 +161,7 @@ class ClusterClient:
                 if error.code() in (grpc.StatusCode.PERMISSION_DENIED, grpc.StatusCode.UNAUTHENTICATED):
                     return next(iter(knows_leader), endpoint)
                 continue
-            cluster_id = cluster_id or status.cluster_id
-            if status.cluster_id == cluster_id or method in _OF_ANY_SHARD:
+            if status.cluster_id == self._cluster_id or method in _OF_ANY_SHARD:
                 if not status.not_ready:
                     return endpoint
                 knows_leader[endpoint] = bool(status.leader)
@@ -187,7 +227,7 @@ class ClusterClient:
 
 def _may_pass(error: Any, problem: CallFailed) -> bool:
     """Return whether a retry, here or at another endpoint, may succeed."""
-    if problem.reason in (NOT_LEADER, "LOADING", "SHUTTING_DOWN", "CHANGE_IN_PROGRESS"):
+    if problem.reason in (NOT_LEADER, WrongCluster.reason, "LOADING", "SHUTTING_DOWN", "CHANGE_IN_PROGRESS"):
         return True
     return error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED) and not problem.reason
 

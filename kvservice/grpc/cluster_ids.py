@@ -7,15 +7,13 @@ Leaves to the caller: checking before anything runs. Links between shards compar
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from kvservice.cluster.client import CLUSTER_ID
 from kvservice.errors import WrongCluster
 
 if TYPE_CHECKING:
     from grpc.aio import ServicerContext
-
-CLUSTER_ID: Final = "redan-cluster-id"
-"""The name of the metadata entry, and of the HTTP header."""
 
 
 def check_cluster(named: str | bytes, own: str) -> None:

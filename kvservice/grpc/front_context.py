@@ -16,8 +16,8 @@ from typing import Any, Final, NoReturn, Protocol
 import grpc
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
+from kvservice.cluster.client import CLUSTER_ID
 from kvservice.errors import CommitTimeout, DeadlinePassed, RedanError
-from kvservice.grpc.cluster_ids import CLUSTER_ID
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import BY_REASON
 

@@ -1,6 +1,7 @@
 """The cluster that an import writes to: the Python client, extended with the calls of MigrationService.
 
 Guarantees: calls find the leader and are retried by the client's usual rules. They are safe from several threads.
+A retry has the age of its first attempt. Below feature level 8, a write of unknown outcome is not retried.
 Leaves to the caller: setting a request id on each write that must not be applied twice.
 """
 
@@ -14,8 +15,8 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import Message
 
+from kvservice.grpc.pinned_client import PinnedClient
 from redan.migration.v1.migration_pb2_grpc import MigrationServiceStub
-from redan_client import Client
 from redan_client.calls import Call
 from redan_client.errors import RedanError, RequestError, error_of_failure
 from redan_client.routes import Routes
@@ -27,7 +28,7 @@ BYTES_PER_SECOND_MIN: Final = 1_000_000
 """A long request gets more time, so that it can cross two links of 20 Mbit/s. A retry would only begin again."""
 
 
-class Target(Client):
+class Target(PinnedClient):
     """A client for all databases of a cluster."""
 
     def __init__(self, endpoints: Sequence[str], cluster_id: str | None = None, **options: Any) -> None:
@@ -41,10 +42,12 @@ class Target(Client):
         attempts, started_s = self._attempts(waits=request.ByteSize() / BYTES_PER_SECOND_MIN), monotonic()
         while True:
             address = self._find(attempts)
+            if getattr(request, "request_id", ""):
+                attempts.set_age(request, monotonic(), self._routes.level)
             try:
                 with self._connections.checkout(address) as checkout:
                     send = getattr(MigrationServiceStub(self._verified(checkout, attempts).channel), method)
-                    response = send(request, timeout=attempts.seconds(monotonic()), metadata=self._metadata)
+                    response = send(request, timeout=attempts.seconds(monotonic()), metadata=checkout.metadata)
             except (grpc.RpcError, RedanError) as failure:
                 error = error_of_failure(failure)
                 if not (self._has_answered or error.reason) and monotonic() - started_s > FIRST_ANSWER_SECONDS:

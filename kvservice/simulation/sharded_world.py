@@ -223,7 +223,7 @@ class ShardedWorld(Shard):
         self.ledger = TaggedLedger(Random(self.random.random()), [WORKLOADS[name] for name in conditions.types])
         self._usual_pause_us = pause_us = conditions.pause_us or self.random.choice((200_000, SECOND_US))
         db = self.random.randrange(DATABASES)
-        kinds = [(kind, db) for kind in (Client, Client, Transactor, DeclaringScripter)]
+        kinds: list[tuple[type[Client], int]] = [(kind, db) for kind in (Client, Client, Transactor, DeclaringScripter)]
         # A Repeater needs a table that forgets no request id.
         kinds += [] if conditions.retriers else [(Repeater, each) for each in range(DATABASES)]
         for at, (kind, db) in enumerate(kinds):

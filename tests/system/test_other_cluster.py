@@ -1,4 +1,4 @@
-"""The commands of `redan` when an address that the cluster advertises leads to another cluster."""
+"""The commands of `redan` when an address leads to another cluster, and the retries of an import."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import asyncio
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
+from copy import copy
 from itertools import cycle
 from pathlib import Path
 from typing import Any
@@ -16,10 +17,13 @@ import pytest
 
 from kvservice.backup.errors import NodeError
 from kvservice.backup.source import Source
+from kvservice.cli.connection import Connection
+from kvservice.cli.execute_session import ExecuteSession
+from kvservice.cluster.client import CallFailed
 from kvservice.migration.target import Target
 from redan.cluster.v1 import cluster_pb2
 from redan.migration.v1 import migration_pb2
-from redan_client import NotAppliedError, Settings
+from redan_client import NotAppliedError, OutcomeUnknownError, RedanError, Settings
 from tests.harness.async_waiting import until
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.peer_nodes import Proxy
@@ -30,6 +34,7 @@ from tests.harness.sizes import first_in_ci
 pytestmark = pytest.mark.slow
 
 AOF = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\n1\r\n"
+REPLAY = migration_pb2.ReplayRequest(commands=[{"args": [b"SET", b"imported", b"v"]}], request_id="id")
 COMMANDS = [
     "import FOLDER/log.aof --flush",
     "import --release-deadlines",
@@ -55,10 +60,11 @@ class Other(grpc.GenericRpcHandler):
         )
         self.address = ""
         self.calls: list[str] = []
+        self.handlers: dict[str, Any] = {"Status": lambda *_: self.status.SerializeToString()}
 
     def service(self, call: Any) -> Any:
-        if call.method.endswith("/Status"):
-            return grpc.unary_unary_rpc_method_handler(lambda *_: self.status.SerializeToString())
+        if handler := self.handlers.get(call.method.rpartition("/")[2]):
+            return grpc.unary_unary_rpc_method_handler(handler)
         self.calls.append(call.method)
         return None
 
@@ -154,3 +160,84 @@ async def test_backup_checks_the_cluster_again_after_its_connection_broke() -> N
                 with pytest.raises(NodeError, match="another cluster"):
                     await ask()
     assert other.calls == []
+
+
+class Reused(Proxy):
+    """An address that passes from one node to another."""
+
+    def pass_to(self, node: NodeProcess) -> None:
+        self.host, self._port = node.addresses["grpc"]
+        self.cut()
+
+
+async def test_no_command_writes_to_another_cluster_that_has_taken_over_its_endpoint(
+    tmp_path_factory: pytest.TempPathFactory,
+) -> None:
+    folder = tmp_path_factory.mktemp
+    with NodeProcess(folder("own")) as own, NodeProcess(folder("other")) as other, other.client() as stranger:
+        async with Reused("{}:{}".format(*own.addresses["grpc"])) as address:
+            connection, loop = Connection((address.address,)), asyncio.get_running_loop()
+
+            async def reuse() -> None:
+                address.pass_to(other)
+
+            def run() -> None:
+                session = ExecuteSession(connection, 0, "raw", TIMEOUT_S)
+                members = connection.cluster_client(TIMEOUT_S)
+                with connection.client(TIMEOUT_S) as keys, Target(connection.endpoints) as target:
+                    assert session.run([b"SET", b"k", b"v"])
+                    members.call("ListMembers", cluster_pb2.ListMembersRequest())
+                    keys.set("k", "v")
+                    target.call("GetImport", migration_pb2.GetImportRequest())
+                    asyncio.run_coroutine_threadsafe(reuse(), loop).result()
+                    own.kill()
+                    keys._settings = target._settings = Settings(timeout=1)
+                    assert not session.run([b"SET", b"exec", b"v"])
+                    with pytest.raises(CallFailed, match="does not belong to the cluster"):
+                        members.call_long("TakeSnapshot", cluster_pb2.TakeSnapshotRequest())
+                    with pytest.raises(RedanError):
+                        keys.set("put", "v")
+                    with pytest.raises(RedanError):
+                        target.call("Replay", copy(REPLAY))
+
+            await asyncio.to_thread(run)
+        assert stranger.keys() == []
+
+
+async def test_backup_names_its_cluster_in_each_call(tmp_path: Path) -> None:
+    with NodeProcess(tmp_path) as node:
+        endpoint = "{}:{}".format(*node.addresses["grpc"])
+        source = Source(endpoint, grpc.aio.insecure_channel(endpoint), (), TIMEOUT_S)
+        async with source.channel:
+            await source.refresh()
+            # As if gRPC had reconnected unnoticed.
+            source.status.cluster_id = "the first"
+            for ask in (source.begin, source.shards, lambda: source.adopt(0, b""), lambda: anext(source.log(1))):
+                with pytest.raises(NodeError, match="another cluster"):
+                    await ask()
+
+
+async def test_ctl_exec_goes_on_at_an_address_that_balances_between_shards(tmp_path: Path) -> None:
+    with ShardProcesses(tmp_path, 2) as cluster:
+        async with Balancer(cluster.nodes()) as balancer:
+            session = ExecuteSession(Connection((balancer.address,)), 0, "raw", TIMEOUT_S)
+            for _ in range(4):
+                assert await asyncio.to_thread(session.run, [b"INCR", b"n"])
+
+
+@pytest.mark.parametrize("level", [0, 8])
+def test_import_retries_with_an_age_and_only_where_that_is_checked(level: int) -> None:
+    attempts: list[migration_pb2.ReplayRequest] = []
+
+    def lose_first_reply(request: bytes, context: grpc.ServicerContext) -> bytes:
+        attempts.append(migration_pb2.ReplayRequest.FromString(request))
+        if len(attempts) == 1:
+            context.abort(grpc.StatusCode.UNAVAILABLE, "the connection broke")
+        return b""
+
+    with serving() as node, Target([node.address]) as target:
+        node.status.header.feature_level = level
+        node.handlers["Replay"] = lose_first_reply
+        with nullcontext() if level else pytest.raises(OutcomeUnknownError):
+            target.call("Replay", copy(REPLAY))
+    assert [each.HasField("request_age") for each in attempts] == ([False, True] if level else [False])

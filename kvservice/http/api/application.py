@@ -18,10 +18,11 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from kvservice.cluster.client import CLUSTER_ID
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.grpc.calls import Gate
-from kvservice.grpc.cluster_ids import CLUSTER_ID, check_cluster
+from kvservice.grpc.cluster_ids import check_cluster
 from kvservice.grpc.session import ApiSession, SessionEnded
 from kvservice.health.monitor import Vitals
 from kvservice.http.api import guards

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from kvservice.grpc.cluster_ids import CLUSTER_ID
+from kvservice.cluster.client import CLUSTER_ID
 from kvservice.http.api.decoding import ARGUMENTS_MAX, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_FORM, REQUEST_AGE
 from kvservice.http.api.errors import Failure
 from kvservice.http.api.routes import ROUTES, Route
