@@ -46,6 +46,7 @@ from kvservice.observability.latency_buckets import bucket_of, new_histogram
 from kvservice.protocol.reply import Pending
 from kvservice.settings.config import Config
 from kvservice.state_machine.defects import InternalError
+from replication.wiring import unconnected
 
 CallContext: TypeAlias = grpc.aio.ServicerContext[bytes, bytes]
 Request = TypeVar("Request", bound=Message)
@@ -107,7 +108,7 @@ class Gate:
         """Called with the method name and the exception when a method fails unexpectedly."""
         self.open_call: Callable[[CallContext, bytes], AbstractContextManager[ApiSession]]
         """Gives an admitted call of a user its session (grpc/backend). The server sets it when it starts."""
-        self.cluster_id: Callable[[], str] = str
+        self.cluster_id: Callable[[], str] = unconnected(str)
         """Returns the id of the node's cluster; empty while it is in none. The server sets it."""
         self.methods: dict[str, MethodStats] = {}
         """Metrics by full method name, such as `redan.kv.v1.KVService/Get`."""
