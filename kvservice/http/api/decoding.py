@@ -37,7 +37,7 @@ VALUES_MAX: Final = ARGUMENTS_MAX + 10 * PARTS_MAX
 IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 IDEMPOTENCY_KEY_FORM: Final = re.compile(f"^[ -~]{{0,{ID_BYTES_MAX}}}$")
 REQUEST_AGE: Final = "Redan-Request-Age-Ms"
-REQUEST_AGE_FORM: Final = re.compile("[0-9]{1,15}")
+REQUEST_AGE_FORM: Final = re.compile("^[0-9]{1,15}$")
 _ERROR_PATH: Final = re.compile(r" - at `\$([^`]+)`$")
 
 

@@ -11,8 +11,13 @@ from typing import Any, Final
 
 import msgspec
 
-from kvservice.cluster.client import CLUSTER_ID
-from kvservice.http.api.decoding import ARGUMENTS_MAX, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_FORM, REQUEST_AGE
+from kvservice.http.api.decoding import (
+    ARGUMENTS_MAX,
+    IDEMPOTENCY_KEY,
+    IDEMPOTENCY_KEY_FORM,
+    REQUEST_AGE,
+    REQUEST_AGE_FORM,
+)
 from kvservice.http.api.errors import Failure
 from kvservice.http.api.routes import ROUTES, Route
 
@@ -26,7 +31,6 @@ ERRORS: Final = {
     403: "NOPERM: the user lacks permission. DENIED: remote clients need a password. WRONG_ORIGIN.",
     404: "NO_SUCH_KEY, NOGROUP, NOSCRIPT.",
     409: "CHANGED: the digest or version does not match. EXISTS, BUSYKEY, BUSYGROUP, NOT_CONFIRMED.",
-    412: "WRONG_CLUSTER: the header Redan-Cluster-Id names another cluster. Nothing was applied.",
     413: f"TOO_LARGE: the body is too long for value_bytes_max, or has more than {ARGUMENTS_MAX} arguments.",
     415: "NOT_JSON: the body is not declared as application/json.",
     421: "WRONG_HOST: the Host header is neither an IP address nor a name in admin_hosts.",
@@ -51,13 +55,7 @@ AGE_PARAMETER: Final = {
     "name": REQUEST_AGE,
     "in": "header",
     "description": "Only in a retry: the milliseconds since the first attempt was sent.",
-    "schema": {"type": "integer", "minimum": 0},
-}
-CLUSTER_PARAMETER: Final = {
-    "name": CLUSTER_ID.title(),
-    "in": "header",
-    "description": "The id of the cluster that the request is for. A node of any other refuses it.",
-    "schema": {"type": "string"},
+    "schema": {"type": "string", "pattern": REQUEST_AGE_FORM.pattern},
 }
 
 
@@ -95,7 +93,6 @@ def _operation(route: Route, schema_of: dict[Any, dict[str, Any]]) -> dict[str, 
         "parameters": [
             *_query_parameters(route),
             *([IDEMPOTENCY_PARAMETER, AGE_PARAMETER] if route.writes_keys else []),
-            CLUSTER_PARAMETER,
         ],
         "responses": {str(route.status): success, **errors},
     }
