@@ -72,7 +72,7 @@ def test_consistency_checker_treats_errors_and_crashes_as_bugs_unless_caused_by_
 
 
 def test_long_consistency_check_covers_every_configuration_and_every_kind_of_fault():
-    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 36))) == len(CHECKERS) * len(SETUPS)
+    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 42))) == len(CHECKERS) * len(SETUPS)
     assert {*choose_faults(FAULT_S * len(FAULTS), 12, Counter(), Random(1)), "clock"} == set(FAULTS)
 
 

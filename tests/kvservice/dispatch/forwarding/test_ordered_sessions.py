@@ -179,6 +179,23 @@ def test_leader_refuses_call_that_was_on_its_way_when_an_earlier_one_failed(
     assert stream.applied(cluster) == []
 
 
+def test_later_write_does_not_follow_the_read_that_is_left_of_a_lost_call(loop: asyncio.AbstractEventLoop) -> None:
+    cluster = new_cluster()
+    stream, link = Stream(cluster.nodes["n2"], loop, b"k"), link_from(cluster, "n2")
+    stream.send(0)
+    cluster.settle()
+    stream.send(2, None)
+    link.send()
+    stream.send(2)
+    assert stream.session.forwarded_calls == 2
+    link.cut()
+    cluster.settle()
+    cluster.pass_time(2.1)
+    cluster.settle()
+    assert stream.reasons(only_of_writes=True) == ["", "LEADERSHIP_LOST", "EARLIER_COMMAND_FAILED"]
+    assert stream.applied(cluster) == [0]
+
+
 def test_later_write_is_not_sent_while_the_error_of_an_earlier_one_waits_for_its_turn(
     loop: asyncio.AbstractEventLoop,
 ) -> None:
