@@ -16,6 +16,9 @@ class Report(Protocol):
     def warn(self, text: str) -> None:
         """Report a warning."""
 
+    def omit(self, text: str) -> None:
+        """Report something that the result lacks. The command goes on, but does not end as a full success."""
+
     def progress(self, step: str, done: int, total: int | None, unit: Unit) -> None:
         """Report the progress of a step. May be called very often."""
 

@@ -25,7 +25,7 @@ import aiofiles
 from msgspec.structs import replace
 
 from kvservice.backup.archive import HEAD, Archive
-from kvservice.backup.catalog import Catalog, LogFile, Moment, Snapshot, Span
+from kvservice.backup.catalog import Catalog, Gap, LogFile, Moment, Snapshot, Span
 from kvservice.backup.data_directory import DataDirectory
 from kvservice.backup.errors import DamageError, UsageError
 from kvservice.backup.report import Report
@@ -69,6 +69,7 @@ async def restore(
 
     ``seed`` is the same for the shards that are restored together (backup/shard_restoring).
     """
+    wants_all = moment is None
     moment = await _as_index(archive, moment or _latest(archive.catalog))
     spans = _spans_with(archive.catalog, moment)
     for problem in archive.catalog.problems():
@@ -99,6 +100,9 @@ async def restore(
         cluster_meta = meta_format.ClusterMeta(cluster_id, alone, span.snapshot.index, {name: salt.hex()}, latest=alone)
         meta = Meta(name.encode(), salt, True, meta_format.encode(cluster_meta), settings=record_of_restore())
         await asyncio.to_thread(write_meta, path, disk, meta)
+    begun_index = max((snapshot.index for snapshot in archive.catalog.unfinished), default=0)
+    if wants_all and begun_index > last.index:
+        report.omit(f"the last backup has not finished, so this lacks {Gap(last.index + 1, begun_index)}")
     return Restored(cluster_meta.cluster_id, last.index, last.stamp_ms)
 
 

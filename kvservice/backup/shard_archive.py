@@ -28,6 +28,8 @@ from kvservice.state_machine.shard_plan import HOME, Plan, ShardState
 
 RECORD: Final = "shards.json"
 FOLDER: Final = "shards"
+ENDS_APART_MS_MAX: Final = 60_000
+"""The logs of a finished backup end at different times too, because they are copied one after the other."""
 FOREVER_MS: Final = 1 << 62
 
 ShardId = tuple[int, str]
@@ -144,10 +146,14 @@ class ShardArchives:
 
     @property
     def is_unfinished(self) -> bool:
-        """Whether some shard has a snapshot from after the latest moment of all."""
+        """Whether some shard has a snapshot from after the latest moment of all, or a log that goes far beyond it."""
         latest_ms = self.latest_ms() or 0
-        archives = (self.root, *self._others.values())
-        return any(snapshot.stamp_ms > latest_ms for archive in archives for snapshot in archive.catalog.snapshots)
+        catalogs = [archive.catalog for archive in (self.root, *self._others.values())]
+        return any(
+            catalog.last_stamp_ms > latest_ms + ENDS_APART_MS_MAX
+            or any(snapshot.stamp_ms > latest_ms for snapshot in (*catalog.snapshots, *catalog.unfinished))
+            for catalog in catalogs
+        )
 
     def check(self, time_ms: int) -> list[ShardId]:
         """Return all shards that a moment needs. Raise UsageError unless the loaded archives have them all."""

@@ -73,7 +73,10 @@ async def parts_of(root: Archive, choice: Choice, path: Path, report: Report) ->
     except UsageError as error:
         raise UsageError(f"{error}; the latest time of all shards is {format_time(latest_ms)}") from None
     if moment is None and archives.is_unfinished:
-        report.warn(f"the last backup has not finished on all shards, so this restores {format_time(time_ms)}")
+        report.omit(
+            f"the last backup has not finished on all shards, so this restores {format_time(time_ms)}, without the "
+            "later writes that only some shards have"
+        )
     seed = _seed(time_ms, choice)
     is_split = choice.shard is None and len(shards) > 1
     return [

@@ -51,6 +51,8 @@ class ClusterBackup:
         self._unsharded_ms: int | None = None
         """The end of the archived log when the cluster was last seen without a plan."""
         self._backups: dict[ShardId, Backup] = {}
+        self._left_unread: list[int] = []
+        """The shards that left the cluster before the end of their log was copied."""
         self._is_following = False
         self._stopping = asyncio.Event()
 
@@ -62,6 +64,21 @@ class ClusterBackup:
 
     async def run(self) -> None:
         """Run the backup. Raises BackupError."""
+        single = self._single
+        assert single is not None
+        await self._run()
+        if self._options.allows_gaps:
+            return
+        backups = [("", single), *((f"shard {shard[0]}: ", backup) for shard, backup in self._backups.items())]
+        for prefix, backup in backups:
+            for gap in backup.new_gaps:
+                self._report.omit(f"{prefix}the backup is finished, but lacks {gap}; --allow-gaps accepts that")
+        for number in self._left_unread:
+            self._report.omit(
+                f"the backup is finished, but lacks the last entries of shard {number}; --allow-gaps accepts that"
+            )
+
+    async def _run(self) -> None:
         assert self._single is not None
         mixed = None
         try:
@@ -140,7 +157,8 @@ class ClusterBackup:
             await _all(self._backup_of(shard).advance() for shard in shards[1:])
             floor_ms = max(archives.of(shard).catalog.last_stamp_ms for shard in shards)
             await _all(self._advance_beyond(shard, floor_ms) for shard in shards)
-            history = await self._read_plan()
+            # A snapshot from now on would lie after the common moment, and make the round look unfinished.
+            history = await self._read_plan(postpones_snapshot=True)
             if history.periods == periods:
                 break
         else:
@@ -167,13 +185,13 @@ class ClusterBackup:
     async def _history(self) -> History:
         return await self._archives.load_history() or History(self._unsharded_ms or 0)
 
-    async def _read_plan(self) -> History:
+    async def _read_plan(self, *, postpones_snapshot: bool = False) -> History:
         """Record the plan with two times of shard 0, one before and one after it was read."""
         root, home = self._archives.root, self._backup_of((HOME, self._sources.home_id))
         if await self._archives.load_history() is None:
             # From now on no restore may take the root for the whole cluster.
             await self._archives.save_history(History(self._unsharded_ms or 0))
-        source = await home.advance()
+        source = await home.advance(postpones_snapshot=postpones_snapshot)
         earliest_ms = root.catalog.last_stamp_ms
         shards = await source.shards()
         self._sources.learn(shards)
@@ -181,20 +199,21 @@ class ClusterBackup:
         active = {(it.number, it.cluster_id) for it in (plan.shards if plan else ()) if it.may_own}
         left = [shard for shard in history.current if shard not in active]
         if left or (plan is not None and plan.goal_version != history.goal_version):
-            await home.advance()
+            await home.advance(postpones_snapshot=True)
         history.note(plan, earliest_ms, latest_ms := root.catalog.last_stamp_ms)
         await self._archives.save_history(history)
         for shard in left:
             try:
                 await self._advance_beyond(shard, latest_ms)
             except NodeError as error:
+                self._left_unread.append(shard[0])
                 self._report.warn(f"shard {shard[0]} has left, and its last moments cannot be restored: {error}")
         return history
 
     async def _advance_beyond(self, shard: ShardId, floor_ms: int) -> None:
         deadline_s = monotonic() + self._options.timeout_seconds
         while True:
-            await self._backup_of(shard).advance()
+            await self._backup_of(shard).advance(postpones_snapshot=True)
             if self._archives.of(shard).catalog.last_stamp_ms > floor_ms + 1:
                 return
             if monotonic() > deadline_s:
@@ -233,6 +252,9 @@ class _OfShard:
 
     def warn(self, text: str) -> None:
         self._report.warn(self._prefix + text)
+
+    def omit(self, text: str) -> None:
+        self._report.omit(self._prefix + text)
 
     def progress(self, step: str, done: int, total: int | None, unit: Unit) -> None:
         self._report.progress(self._prefix + step, done, total, unit)

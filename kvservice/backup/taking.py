@@ -16,6 +16,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from time import monotonic, time
 from typing import Final, NoReturn
@@ -44,6 +45,7 @@ class Options:
 
     from_follower: bool
     is_stale: bool
+    allows_gaps: bool
     keep: int | None
     follow: bool
     interval_seconds: float
@@ -78,6 +80,12 @@ class Backup:
         self._snapshot_s: float | None = None
         """When this run last stored a snapshot."""
         self._stopping = asyncio.Event()
+        self._gaps: set[Gap] = set()
+
+    @property
+    def new_gaps(self) -> list[Gap]:
+        """The gaps that this run has recorded, without those that lie before all snapshots that are kept."""
+        return [gap for gap in self._archive.catalog.gaps if gap in self._gaps]
 
     @property
     def is_following(self) -> bool:
@@ -94,10 +102,10 @@ class Backup:
         """Run the backup, switching to another node if one fails. Raises BackupError."""
         await self._retrying(self._run_on)
 
-    async def advance(self) -> Source:
+    async def advance(self, *, postpones_snapshot: bool = False) -> Source:
         """Archive every write acknowledged so far, with a snapshot if one is due. Return the node that was read."""
         self._sources.forget_failures()
-        return await self._retrying(self._advance_on)
+        return await self._retrying(partial(self._advance_on, postpones_snapshot=postpones_snapshot))
 
     async def record(self) -> None:
         """Record in the cluster what ``advance`` has archived, if that has a new snapshot or a record is due."""
@@ -110,8 +118,9 @@ class Backup:
         if self._options.follow:
             await self._follow(source)
 
-    async def _advance_on(self, source: Source) -> None:
-        if not self._has_backed_up or self._is_snapshot_due() or not await self._archive.has_newest_snapshot():
+    async def _advance_on(self, source: Source, *, postpones_snapshot: bool) -> None:
+        is_due = not postpones_snapshot and self._is_snapshot_due()
+        if not self._has_backed_up or is_due or not await self._archive.has_newest_snapshot():
             await self._back_up(source, records=False)
             self._recorded_s = -inf
             return
@@ -314,6 +323,7 @@ class Backup:
                 await self._download(source, None)
             gap = Gap(catalog.archived_index + 1, catalog.snapshots[-1].index)
             await self._archive.write_gap(gap)
+            self._gaps.add(gap)
             self._report.warn(
                 f"gap: no node has all of {gap} any more, so the moments between them cannot be restored; "
                 "back up more often, or let the nodes keep more log (docs/guides/backup.md)"

@@ -75,6 +75,9 @@ def backup(
             "--stale", None, "Back up the node's local state, even without a leader. Recent writes may be missing."
         ),
     ] = False,
+    allow_gaps: Annotated[
+        bool, _option("--allow-gaps", None, "Exit with 0, not 4, if the nodes no longer had some of the log.")
+    ] = False,
     timeout: Annotated[float, _duration("--timeout", "How long to wait for a node, and for each response.")] = 15.0,
 ) -> None:
     """Back up a running cluster: a snapshot, and the log since the last run. Resumes an interrupted run."""
@@ -90,6 +93,7 @@ def backup(
     options = Options(
         from_follower=from_follower,
         is_stale=stale,
+        allows_gaps=allow_gaps,
         keep=keep,
         follow=follow,
         interval_seconds=interval or 5.0,

@@ -1,6 +1,6 @@
 """The implementation and output of the commands declared in cli/backup.
 
-Guarantees: exit codes are 0 success, 1 failure, 2 usage, 3 damage, 4 a printed log with a gap. Results go to standard
+Guarantees: exit codes are 0 success, 1 failure, 2 usage, 3 damage, 4 something left out. Results go to standard
     output, progress and warnings to standard error. SIGTERM acts like Ctrl-C. A closed output pipe does not abort a
     backup or a restore.
 """
@@ -57,6 +57,7 @@ class Printer:
     """A `Report` that prints to standard output and standard error."""
 
     def __init__(self) -> None:
+        self.has_omitted = False
         self._bar = ExitStack()
         self._step, self._done = "", 0
         self._advance: Callable[[int], None] = lambda _amount: None
@@ -74,6 +75,11 @@ class Printer:
         self.close()
         complain(text)
 
+    def omit(self, text: str) -> None:
+        """Print what is left out."""
+        self.has_omitted = True
+        self.warn(text)
+
     def progress(self, step: str, done: int, total: int | None, unit: Unit) -> None:
         """Advance the progress bar of a step."""
         if step != self._step:
@@ -90,10 +96,11 @@ class Printer:
 
 def run(target: str, work: Callable[[Archive, Report], Awaitable[None]]) -> None:
     """Run `work` on a backup target. If it fails, print the error and exit with the matching code."""
+    printer = Printer()
 
     async def main() -> None:
         _on_signals(_canceller())
-        with closing(Printer()) as printer:
+        with closing(printer):
             await work(Archive(open_store(target, os.environ)), printer)
         sys.stdout.flush()
 
@@ -107,6 +114,8 @@ def run(target: str, work: Callable[[Archive, Report], Awaitable[None]]) -> None
     except (BackupError, StorageError, OSError) as error:
         complain(error)
         raise typer.Exit(EXIT_CODES.get(type(error), EXIT_FAILURE)) from None
+    if printer.has_omitted:
+        raise typer.Exit(EXIT_PARTIAL)
 
 
 def _canceller() -> Callable[[], object]:
@@ -247,7 +256,7 @@ async def prune_to(keep: int, archive: Archive, report: Report) -> None:
 
 async def print_log(shard: int, first_index: int, since_ms: int, archive: Archive, report: Report) -> None:
     """Print archived entries."""
-    from kvservice.cli.inspect import text_lines
+    from kvservice.cli.inspect import EntryPrinter
     from replication.storage import ENTRY_KIND_NAMES
 
     archive = newest_archive((await _load_all(archive))[0], shard, None)
@@ -257,14 +266,13 @@ async def print_log(shard: int, first_index: int, since_ms: int, archive: Archiv
     earlier_index = max([first_index - 1, *(one.index for one in catalog.snapshots if one.stamp_ms < since_ms)])
     gaps = [gap for gap in catalog.gaps if gap.last_index > earlier_index]
     for gap in gaps:
-        report.warn(f"gap: {gap} were never archived")
+        report.omit(f"gap: {gap} were never archived")
+    printer = EntryPrinter(report.omit)
     async for _file, entries in archive.read_log(files, first_index - 1):
         for term, index, kind, stamp_ms, payload in map(astuple, entries):
             if stamp_ms >= since_ms:
-                print(*text_lines(ENTRY_KIND_NAMES.get(kind, str(kind)), index, term, stamp_ms, payload), sep="\n")
+                printer.print(ENTRY_KIND_NAMES.get(kind, str(kind)), index, term, stamp_ms, payload)
     _require_intact(archive, catalog.problems(), report)
-    if gaps:
-        raise typer.Exit(EXIT_PARTIAL)
 
 
 async def _load(archive: Archive) -> Catalog:

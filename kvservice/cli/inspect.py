@@ -9,7 +9,7 @@ Format: `--json` prints one object per line, with index, term, kind, stamp_ms, d
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
@@ -81,31 +81,50 @@ def stamp(stamp_ms: int) -> str:
     return datetime.fromtimestamp(stamp_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.") + f"{stamp_ms % 1000:03d}Z"
 
 
-def text_lines(kind: str, index: int, term: int, stamp_ms: int, payload: bytes) -> Iterator[str]:
+class EntryPrinter:
+    """Prints log records, and passes ``omit`` a message for each whose commands cannot all be read."""
+
+    def __init__(self, omit: Callable[[str], None], *, as_json: bool = False) -> None:
+        self._omit = omit
+        self._as_json = as_json
+
+    def print(self, kind: str, index: int, term: int, stamp_ms: int, payload: bytes) -> None:
+        """Print one record, as far as it can be read."""
+        head: dict[str, object] = {"index": index, "term": term, "kind": kind, "stamp_ms": stamp_ms}
+        as_json = self._as_json
+        lines = _json_lines(head, payload) if as_json else _text_lines(kind, index, term, stamp_ms, payload)
+        while True:
+            # Only the decoding is guarded: print raises a ValueError too, for text that the output cannot encode.
+            try:
+                line = next(lines)
+            except StopIteration:
+                return
+            except ValueError as error:
+                problem = f"not readable as commands: {error}"
+                print(json.dumps({**head, "error": str(error)}) if as_json else f"    {problem}")
+                self._omit(f"entry {index} is {problem}")
+                return
+            print(line)
+
+
+def _text_lines(kind: str, index: int, term: int, stamp_ms: int, payload: bytes) -> Iterator[str]:
     """Format a log record as text: a header line, then one line per command."""
     head = f"{index} term={term} {kind} {stamp(stamp_ms)}"
     if kind != "commands":
         yield f"{head} {quote(payload)}" if payload else head
         return
     yield head
-    try:
-        for command in commands_of(payload):
-            yield f"    [{command.db}] {command_line(command)}"
-    except ValueError as error:
-        yield f"    not readable as commands: {error}"
+    for command in commands_of(payload):
+        yield f"    [{command.db}] {command_line(command)}"
 
 
-def json_lines(kind: str, index: int, term: int, stamp_ms: int, payload: bytes) -> Iterator[str]:
+def _json_lines(head: dict[str, object], payload: bytes) -> Iterator[str]:
     """Format a log record as JSON, untruncated: one object per command, or one for a record without commands."""
-    head: dict[str, object] = {"index": index, "term": term, "kind": kind, "stamp_ms": stamp_ms}
-    if kind != "commands":
+    if head["kind"] != "commands":
         yield json.dumps({**head, **({"payload": payload.decode(errors="backslashreplace")} if payload else {})})
         return
-    try:
-        for command in commands_of(payload):
-            yield printable_json({**head, "db": command.db, **_json_command(command.arguments)})
-    except ValueError as error:
-        yield json.dumps({**head, "error": str(error)})
+    for command in commands_of(payload):
+        yield printable_json({**head, "db": command.db, **_json_command(command.arguments)})
 
 
 def _json_command(arguments: list[bytes]) -> dict[str, object]:

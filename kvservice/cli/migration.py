@@ -90,7 +90,7 @@ def import_(
     cert: Annotated[Path | None, _source_option("--source-cert", "Client certificate (PEM).")] = None,
     key: Annotated[Path | None, _source_option("--source-key", "Private key (PEM) for --source-cert.")] = None,
     allow_evictions: Annotated[
-        bool, _source_option("--allow-evictions", "Read a large key even if the server must evict others.", None)
+        bool, _source_option("--allow-evictions", "Accept that the server evicts keys while it is read.", None)
     ] = False,
 ) -> None:
     """Copy the data of Redis or Valkey into a running cluster.

@@ -246,14 +246,15 @@ def log(
     ] = False,
 ) -> None:
     """Print the Raft log: every entry with its commands, quoted as in redis-cli."""
-    from kvservice.cli.inspect import json_lines, text_lines
+    from kvservice.cli.inspect import EntryPrinter
     from persistence.disk import RealDisk
     from persistence.errors import DiskFailed, StorageError
     from persistence.log_reading import read_log
     from replication.storage import ENTRY_KIND_NAMES, decode_record
 
     _require_directory(directory)
-    write = json_lines if as_json else text_lines
+    omissions: list[str] = []
+    printer = EntryPrinter(omissions.append, as_json=as_json)
     oldest_index = 0
     try:
         for _, _, record in read_log(directory / "wal", RealDisk()):
@@ -261,8 +262,7 @@ def log(
             if not oldest_index and entry.kind in ENTRY_KIND_NAMES.values():
                 oldest_index = entry.index
             if entry.index >= first_index:
-                for line in write(entry.kind, entry.index, entry.term, entry.stamp_ms, entry.payload):
-                    print(line)
+                printer.print(entry.kind, entry.index, entry.term, entry.stamp_ms, entry.payload)
         sys.stdout.flush()
     except BrokenPipeError:
         # The reader, such as `head`, has exited. Discard buffered output, or the flush at exit would print an error.
@@ -272,7 +272,12 @@ def log(
         complain(error)
         raise typer.Exit(EXIT_FAILURE if isinstance(error, DiskFailed) else EXIT_DATA_DIRECTORY) from error
     if 0 < first_index < oldest_index:
-        complain(f"the log begins at entry {oldest_index}; the entries from {first_index} up to that one are compacted")
+        omissions.append(
+            f"the log begins at entry {oldest_index}; the entries from {first_index} up to that one are compacted"
+        )
+    for omission in omissions:
+        complain(omission)
+    if omissions:
         raise typer.Exit(EXIT_PARTIAL)
 
 

@@ -21,7 +21,7 @@ from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output, OutputFormat, Timeout, attempt, table
 from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
-from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.cli.settings import EXIT_FAILURE, EXIT_PARTIAL
 from kvservice.cli.shard_adopt import adopt
 from kvservice.keyspace.slots import SLOTS
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX
@@ -72,7 +72,7 @@ def prepare(
 @shard_app.command("list", epilog=examples("redan ctl shard list", "redan ctl shard list -o json"))
 @connects
 def list_shards(connection: Connection, output: Output = "table", timeout: Timeout = 10.0) -> None:
-    """Show the shards, their slots, and how many slots have yet to move."""
+    """Show the shards, their slots, and how many slots have yet to move; exit code 4 if a shard does not answer."""
     listed = attempt(_lister(connection, timeout))
     if output == "json":
         print(json.dumps(_as_json(listed), indent=2))
@@ -85,6 +85,9 @@ def list_shards(connection: Connection, output: Output = "table", timeout: Timeo
         print("keys and memory are counted once a second")
         for problem in _problems(listed):
             complain(problem)
+    # A shard that has a leader is described in full, and its problem only says why its slots wait.
+    if any(shard.problem and not shard.leader for shard in listed.shards):
+        raise typer.Exit(EXIT_PARTIAL)
 
 
 @shard_app.command(epilog=examples("redan ctl shard add 1 2", "redan ctl shard add 3 --dry-run"))

@@ -6,7 +6,7 @@ record in the cluster meanwhile (state_machine/tables/imports). Below feature le
 Guarantees: nothing is flushed until the files, or the server's snapshot, have been read to their end. Commands are
 replayed only into an empty cluster, because one of them may be FLUSHALL. A failed import leaves its record only if it
 can be resumed, or if the cluster does not respond; the leader then ends that of an import of files. Keys that the
-cluster evicts count as not imported. Those that the source evicts do not, but the last line tells of them.
+cluster evicts count as not imported. So do those that the source evicts, unless the operator has accepted that.
 """
 
 from __future__ import annotations
@@ -62,7 +62,9 @@ NO_RECORD: Final = (
     "killed import must start over"
 )
 NOTHING_LEFT: Final = "nothing is left: the cluster has every write of the source; point your clients at it"
-LOOK_FIRST: Final = "the source has no more writes; look at the listed keys before you move your clients"
+NO_MORE_WRITES: Final = "the source has no more writes"
+EVICTED_AT_SOURCE: Final = "the cluster may lack them too, which --allow-evictions accepts"
+LOOK_FIRST: Final = f"{NO_MORE_WRITES}; look at the listed keys before you move your clients"
 MISSING_FILE: Final = "no file has a key in them; if these are the files of a Redis Cluster, one primary's is missing"
 HOW_TO_END: Final = "`redan import --release-deadlines` ends it"
 
@@ -101,8 +103,15 @@ class _Job:
     """With a position, the import resumes there."""
     refused: int = 0
     evicted: int = 0
+    lost: int = 0
+    """Keys that the source has evicted."""
     of_source: Sequence[str] = ()
     """What the last line must add about the source."""
+
+    @property
+    def missing(self) -> int:
+        """How many items count as not imported."""
+        return self.refused + self.evicted + self.lost
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,7 +159,7 @@ class Importer:
                     loader.flush()
                 if has_indexes:
                     self.display.say(indexes.UNKNOWN_DIALECT)
-        return job.refused + job.evicted
+        return job.missing
 
     def from_server(self, source: Source, *, follows: bool) -> int:
         """Copy a running server and, with ``follows``, replicate it until the cutover."""
@@ -209,9 +218,12 @@ class Importer:
                         follower.follow(loader)
                 copier.copy(loader)
                 job.of_source = memory.evictions()
+                job.lost = memory.lost_keys
+                if job.lost:
+                    job.of_source = [*job.of_source, EVICTED_AT_SOURCE]
         if follows and not job.evicted:
-            self._conclude(job, LOOK_FIRST if job.refused else NOTHING_LEFT)
-        return job.refused + job.evicted
+            self._conclude(job, LOOK_FIRST if job.refused else NO_MORE_WRITES if job.lost else NOTHING_LEFT)
+        return job.missing
 
     def release(self) -> None:
         """Only end an import that was killed, on all shards: remove its record, or restore its held expiry times."""
@@ -316,7 +328,7 @@ class Importer:
         self._conclude(
             job,
             f"done in {monotonic() - started_s:.1f} s; keys: {loader.keys:,}, libraries: {loader.libraries}, commands: "
-            f"{loader.commands:,}, already expired: {loader.expired:,}, not imported: {job.refused + job.evicted:,}",
+            f"{loader.commands:,}, already expired: {loader.expired:,}, not imported: {job.missing:,}",
         )
         if job.evicted:
             self._conclude(

@@ -127,6 +127,11 @@ class SourceMemory:
     def _harm(self) -> str:
         return "evict keys" if self._evicts else "refuse writes"
 
+    @property
+    def lost_keys(self) -> int:
+        """How many keys the source has evicted since the first INFO; 0 if the operator accepts evictions."""
+        return 0 if self._source.may_evict else self._evicted
+
     def evictions(self) -> list[str]:
         """Return the clause of a summary about the keys that the source has evicted so far, if there are any."""
         with suppress(MigrationError, OSError):  # it may have been stopped after the switch

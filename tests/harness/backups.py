@@ -34,12 +34,12 @@ def back_up(target: object, node: NodeProcess, *options: str, code: int = 0) -> 
     return said
 
 
-def redan(*arguments: object, code: int = 0) -> str:
+def redan(*arguments: object, code: int | tuple[int, ...] = 0) -> str:
     """Run a `redan` command in this process, to save starting an interpreter. It must not connect to a node."""
     said = StringIO()
     with redirect_stdout(said), redirect_stderr(said):
         ended = run_command([str(argument) for argument in arguments])
-    assert ended == code, said.getvalue()
+    assert ended in (code if isinstance(code, tuple) else (code,)), said.getvalue()
     return said.getvalue()
 
 

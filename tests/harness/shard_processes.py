@@ -18,6 +18,7 @@ from pathlib import Path
 import redis
 
 from kvservice.cli.program import run_command
+from kvservice.cli.settings import EXIT_PARTIAL
 from kvservice.keyspace.slots import slot_of
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import POLL_S, TIMEOUT_S
@@ -92,7 +93,8 @@ class ShardProcesses:
         said, complaint = StringIO(), StringIO()
         with redirect_stdout(said), redirect_stderr(complaint):
             code = run_command(["ctl", "shard", *arguments, "--endpoint", (at or self.nodes()[0]).grpc_endpoint])
-        if code:
+        # Tests poll the list while shards start or are down.
+        if code not in (0, EXIT_PARTIAL):
             raise RuntimeError(complaint.getvalue())
         return said.getvalue()
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from kvservice.cli.settings import EXIT_PARTIAL
 from tests.helm.charts import CHART, HELMS, Manifest, ci_options, manifests, pod_of
 from tests.helm.test_values import refusal
 
@@ -89,6 +90,17 @@ def test_helm_initial_backup_job_runs_only_for_new_volume_and_uses_same_pod_as_s
     assert first not in pods(*CUSTOM, "--set", "backup.keep=3"), "Kubernetes refuses another pod in the same job"
     for elsewhere in ("backup.existingClaim=mine", "backup.s3.url=s3://bucket/keys"):
         assert "first-backup" not in json.dumps(manifests(*CUSTOM, "--set", elsewhere))
+
+
+def test_helm_backup_job_is_not_retried_after_a_gap_and_can_allow_gaps() -> None:
+    for allows in (False, True):
+        found = manifests("--set", f"backup.enabled=true,backup.allowGaps={str(allows).lower()}")
+        [job] = [each["spec"]["jobTemplate"]["spec"] for each in found if each["kind"] == "CronJob"]
+        [rule], [container] = job["podFailurePolicy"]["rules"], job["template"]["spec"]["containers"]
+        codes = {"containerName": container["name"], "operator": "In", "values": [EXIT_PARTIAL]}
+        assert rule == {"action": "FailJob", "onExitCodes": codes}
+        assert job["template"]["spec"]["restartPolicy"] == "Never", "Kubernetes refuses the policy otherwise"
+        assert ("--allow-gaps" in container["args"]) == allows
 
 
 def test_helm_chart_references_container_image_in_only_one_template() -> None:

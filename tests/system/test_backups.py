@@ -227,18 +227,21 @@ def test_killed_backup_resumes_after_its_last_complete_part(tmp_path: Path, fron
         assert node.client().mget(values) == list(values.values())
 
 
-@pytest.mark.nightly
 def test_backup_reports_purged_log_entries_as_gap(tmp_path: Path) -> None:
     target = tmp_path / "target"
     with NodeProcess(tmp_path, "--wal-segment-bytes", "64kb") as node:
         client = node.client()
         back_up(target, node)
+        allowed, pruned = (shutil.copytree(target, tmp_path / name) for name in ("allowed", "pruned"))
         oldest = min((node.data_dir / "wal").glob("0*"))
         for _ in range(6):
             client.set("large", bytes(40_000))
             client.save()
         until(lambda: not oldest.exists(), "the purge of the log")
-        assert "gap: no node has all of entries" in back_up(target, node)
+        assert "gap: no node has all of entries" in back_up(target, node, code=4)
+        assert "gap: no node has all of entries" in back_up(allowed, node, "--allow-gaps")
+        back_up(pruned, node, "--keep", "1")
+        assert (len(listed(allowed)["gaps"]), listed(pruned)["gaps"]) == (1, [])
         [gap] = listed(target)["gaps"]
         assert "were never archived" in redan("backups", "log", target, "--from", gap["last_index"], code=4)
         redan("backups", "log", target, "--from", gap["last_index"] + 1)

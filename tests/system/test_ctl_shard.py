@@ -9,6 +9,7 @@ import pytest
 
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.state_machine.shard_plan import HOME_SLOT
+from tests.harness.backups import redan
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import ROOT
 from tests.harness.shard_processes import ShardProcesses, cluster_port_client
@@ -93,6 +94,17 @@ def test_shard_add_rejects_shard_that_is_down_or_not_empty(tmp_path, fault):
             assert home.client().dbsize() == 0
 
 
+def test_shard_list_exits_with_4_while_a_shard_does_not_answer(tmp_path):
+    with ShardProcesses(tmp_path, shards=2) as cluster:
+        command = ("ctl", "shard", "list", "--endpoint", cluster[0]["n1"].grpc_endpoint)
+        cluster[0].until(lambda: not listed(cluster)["shards"][1]["problem"], "shard 1 to answer")
+        redan(*command)
+        cluster[1].kill_all()
+        cluster[0].until(lambda: not listed(cluster)["shards"][1]["leader"], "shard 1 to be missed")
+        assert "redan: shard 1: " in redan(*command, code=4)
+        assert json.loads(redan(*command, "-o", "json", code=4))["shards"][1]["problem"]
+
+
 @pytest.mark.nightly
 def test_removed_shard_can_be_added_again_only_while_running(tmp_path):
     with ShardProcesses(tmp_path, shards=2) as cluster:
@@ -116,6 +128,8 @@ def test_blocked_slot_move_reports_reason_and_can_be_stopped(tmp_path):
         cluster[0].until(lambda: "not done in time" in refusal(cluster, *move), "the command to give up")
         cluster[0].until(lambda: "fsync = always" in listed(cluster)["shards"][0]["problem"], "the reason")
         assert listed(cluster)["slots_to_move"] == 11
+        cluster[0].until(lambda: listed(cluster)["shards"][1]["leader"], "shard 1 to answer")
+        assert "fsync = always" in redan("ctl", "shard", "list", "--endpoint", cluster.nodes()[0].grpc_endpoint)
         assert "the plan is done" in cluster.shard_ctl("stop")
         assert [shard["goal_slots"] for shard in listed(cluster)["shards"]] == [SLOTS, 0]
         for wrong in ("9-1", "16384", "1-2-3", "a"):

@@ -47,8 +47,8 @@ def cluster(tmp_path: Path) -> Iterator[ShardProcesses]:
         yield processes
 
 
-def restored_keys(target: Any, folder: Path, *options: object) -> list[bytes]:
-    with restored_cluster(target, folder, *options) as nodes:
+def restored_keys(target: Any, folder: Path, *options: object, code: int = 0) -> list[bytes]:
+    with restored_cluster(target, folder, *options, code=code) as nodes:
         return sorted(key for node in nodes for key in keys_of(node))
 
 
@@ -72,11 +72,12 @@ def test_backup_with_one_shard_down_copies_other_shard_and_is_marked_unfinished(
     assert "unfinished: the last backup" in redan("backups", "list", target)
     assert "removed" not in redan("backups", "prune", target, "--keep", 1)
     assert moment <= listed(target)["restorable_on_all_shards"]
-    assert "has not finished on all shards" in redan("restore", target, "--data-dir", tmp_path / "any")
+    assert "has not finished on all shards" in redan("restore", target, "--data-dir", tmp_path / "any", code=4)
+    redan("restore", target, "--data-dir", tmp_path / "chosen", "--to-time", moment)
     assert "the latest time of all shards" in redan(
         "restore", target, "--data-dir", tmp_path / "no", "--to-time", "1ms ago", code=2
     )
-    assert restored_keys(target, tmp_path / "new") == sorted(KEYS)
+    assert restored_keys(target, tmp_path / "new", code=4) == sorted(KEYS)
 
 
 @pytest.mark.nightly
@@ -95,7 +96,7 @@ def test_backup_interrupted_before_copying_new_shard_still_restores_all_keys(tmp
     (target / "shards.json").write_bytes(record)
     shutil.rmtree(target / "shards")
     assert "removed" not in redan("backups", "prune", target, "--keep", 1)
-    assert restored_keys(target, tmp_path / "new") == sorted(KEYS)
+    assert restored_keys(target, tmp_path / "new", code=4) == sorted(KEYS)
 
 
 @pytest.mark.nightly
@@ -111,7 +112,7 @@ def test_point_in_time_restore_picks_right_shard_when_shard_number_was_reused(
     cluster.start(1)
     cluster.rebalance(2)
     store(home, late := {cluster.key_on(1, "late").encode(): b"1"})
-    assert "shard 1 has left" in back_up(target, home, "--timeout", "5s")
+    assert "shard 1 has left" in back_up(target, home, "--timeout", "5s", code=4)
     assert [shard["shard"] for shard in listed(target)["shards"]] == [1, 1]
     assert restored_keys(target, tmp_path / "early", "--to-time", early) == sorted(KEYS)
     assert "removed" in redan("backups", "prune", target, "--keep", 1)

@@ -47,7 +47,9 @@ def back_up(target: Path, node: NodeProcess, *options: object, code: int = 0) ->
 
 
 def ctl(node: NodeProcess, *arguments: object, code: int = 0) -> str:
-    return redan("ctl", "shard", *arguments, "--endpoint", endpoint_of(node), code=code)
+    # Tests poll the list while shards start or are down.
+    codes = (0, 4) if arguments[0] == "list" and not code else code
+    return redan("ctl", "shard", *arguments, "--endpoint", endpoint_of(node), code=codes)
 
 
 def remove_shard_1(home: NodeProcess) -> None:
@@ -74,9 +76,9 @@ def launched(node: NodeProcess) -> Iterator[NodeProcess]:
 
 
 @contextmanager
-def restored_cluster(target: Path, folder: Path, *options: object) -> Iterator[list[NodeProcess]]:
+def restored_cluster(target: Path, folder: Path, *options: object, code: int = 0) -> Iterator[list[NodeProcess]]:
     """Restore all shards, start them, and wait until they have finished their moves."""
-    redan("restore", target, "--data-dir", folder / "all", *options)
+    redan("restore", target, "--data-dir", folder / "all", *options, code=code)
     with ExitStack() as stack:
         nodes: list[NodeProcess] = []
         for number, path in enumerate(sorted((folder / "all").glob("shard-*")) or [folder / "all"]):

@@ -24,7 +24,8 @@ def insist(words: Sequence[str], deadline: float) -> str:
     complaint = ""
     while time.monotonic() < deadline:
         done = subprocess.run(["redan", "ctl", "shard", *words], capture_output=True, text=True, check=False)
-        if not done.returncode:
+        # With 4, `list` has printed the plan, though some shard does not answer. `rebalance` waits for that one.
+        if done.returncode in (0, 4):
             return done.stdout
         if done.stderr != complaint:
             complaint = done.stderr

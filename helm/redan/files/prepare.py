@@ -240,7 +240,8 @@ def in_use(states: dict[int, str], first: int, end: int) -> list[int]:
 def shard_states(options: Sequence[str]) -> dict[int, str]:
     """Return the state of each shard in the plan. Exits if the node cannot be asked."""
     asked = redan("ctl", "shard", "list", "--output=json", *options)
-    if asked.returncode:
+    # With 4, some shard does not answer, but the plan has its state.
+    if asked.returncode not in (0, 4):
         sys.exit(f"redan ctl shard list failed: {asked.stderr.strip()}")
     return {shard["number"]: shard["state"] for shard in json.loads(asked.stdout)["shards"]}
 

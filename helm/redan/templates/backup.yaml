@@ -19,6 +19,11 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      # Exit code 4 is a finished backup with a gap. A retry cannot fill it, and would hide it by succeeding.
+      podFailurePolicy:
+        rules:
+          - action: FailJob
+            onExitCodes: {containerName: backup, operator: In, values: [4]}
       activeDeadlineSeconds: {{ int64 $backup.deadlineSeconds }}
       template:
         {{- $pod | nindent 8 }}
@@ -77,6 +82,9 @@ spec:
         - {{ include "redan.backupTarget" $backup }}
         - --from-follower
         - --keep={{ int64 $backup.keep }}
+        {{- if $backup.allowGaps }}
+        - --allow-gaps
+        {{- end }}
         {{- include "redan.callerArgs" . | trim | nindent 8 }}
       {{- with print (include "redan.callerEnv" .) (include "redan.s3Env" $backup.s3) }}
       env:

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from kvservice.backup.adopting import disagreeing
-from kvservice.backup.shard_archive import History
+from kvservice.backup.archive import Archive
+from kvservice.backup.catalog import LogFile, Snapshot
+from kvservice.backup.shard_archive import History, Period, ShardArchives
+from kvservice.backup.store import DirectoryStore
 from kvservice.keyspace.slots import SLOTS
 from kvservice.state_machine.shard_plan import Plan, Shard, ShardState
 from redan.backup.v1.backup_pb2 import SlotRange
@@ -38,6 +43,18 @@ def test_restore_needs_backup_of_shard_that_was_added_and_removed_between_two_ba
     history.note(plan(1, None), 20, 21)
     history.note(plan(3, ShardState.RETIRED), 40, 41)
     assert needed(history) == [25, 35]
+
+
+@pytest.mark.parametrize(("ahead_ms", "is_unfinished"), [(500, False), (3_600_000, True)])
+def test_backup_is_unfinished_if_log_of_one_shard_goes_far_beyond_that_of_another(
+    tmp_path: Path, ahead_ms: int, is_unfinished: bool
+) -> None:
+    archives = ShardArchives(Archive(DirectoryStore(tmp_path)))
+    archives.history = History(2000 + ahead_ms, periods=[Period(*ONE, 0)])
+    for archive, end_ms in ((archives.root, 2000 + ahead_ms), (archives.of(ONE), 2000)):
+        archive.catalog.snapshots.append(Snapshot(5, 1, 1000, 0, 0, ""))
+        archive.catalog.log.append(LogFile(6, 9, end_ms, "", 0))
+    assert (archives.latest_ms(), archives.is_unfinished) == (1999, is_unfinished)
 
 
 @pytest.mark.parametrize(

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from kvservice.backup import archive
 from kvservice.backup.store import DirectoryStore
@@ -106,6 +108,47 @@ def test_restore_fails_when_newest_backup_files_are_missing(target: Path, new: P
     assert "are missing" in redan("restore", target, "--data-dir", new, code=3)
     (target / "archive.json").unlink()
     assert "choose it with --to-index" in redan("restore", target, "--data-dir", new, code=3)
+
+
+def test_restore_that_falls_short_of_unfinished_backup_exits_with_4_and_is_not_repeated(
+    target: Path, new: Path
+) -> None:
+    loaded = archive.Archive(DirectoryStore(target))
+
+    async def break_off() -> AsyncIterator[bytes]:
+        yield b"x"
+        raise ConnectionError
+
+    async def begin_backup() -> int:
+        catalog = await loaded.load()
+        with pytest.raises(ConnectionError):
+            await loaded.write_snapshot(replace(catalog.snapshots[-1], index=9000), 0, break_off())
+        return catalog.archived_index
+
+    index = asyncio.run(begin_backup())
+    redan("restore", target, "--data-dir", new.with_name("chosen"), "--to-index", index)
+    # As the init container of the chart runs it, which is restarted after any code but 0.
+    command = ("restore", target, "--data-dir", new, "--if-empty")
+    assert f"lacks entries {index + 1} to 9000" in redan(*command, code=4)
+    assert "nothing was restored" in redan(*command)
+    with NodeProcess(new.parent) as node:
+        assert node.client().get("count") == b"3"
+
+
+def test_backups_log_exits_with_4_after_entry_that_cannot_be_decoded(target: Path) -> None:
+    async def append() -> int:
+        loaded = archive.Archive(DirectoryStore(target))
+        catalog = await loaded.load()
+        index = catalog.archived_index + 1
+        payloads = enumerate([b"*x", encode_command([b"SET", b"later", b"1"])], index)
+        await loaded.write_log([Entry(1, at, EntryKind.COMMANDS, catalog.last_stamp_ms, it) for at, it in payloads])
+        return index
+
+    index = asyncio.run(append())
+    said = redan("backups", "log", target, code=4)
+    assert f"entry {index} is not readable" in said
+    assert '"later"' in said
+    redan("backups", "log", target, "--from", index + 1)
 
 
 def test_restore_rejects_backup_from_newer_version(target: Path, new: Path, monkeypatch: pytest.MonkeyPatch) -> None:

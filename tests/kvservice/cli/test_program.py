@@ -106,6 +106,18 @@ def test_cli_prints_raft_log_as_one_untruncated_json_object_per_command(
     ]
 
 
+@pytest.mark.parametrize("options", [(), ("--json",)])
+def test_cli_log_goes_on_after_entry_that_cannot_be_decoded_and_exits_with_4(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], options: tuple[str, ...]
+) -> None:
+    unreadable = encode_entry(Entry(1, 1, EntryKind.COMMANDS, 1, b"*x"))
+    write_log(tmp_path / "data", [[unreadable, commands_entry(2, [b"SET", b"later", b"1"])]])
+    assert run_command(["log", str(tmp_path / "data"), *options]) == 4
+    shown = capsys.readouterr()
+    assert ("entry 1 is not readable" in shown.err, '"later"' in shown.out) == (True, True)
+    assert run_command(["log", str(tmp_path / "data"), "--from", "2", *options]) == 0
+
+
 def test_cli_escapes_terminal_control_characters_when_printing_raft_log(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

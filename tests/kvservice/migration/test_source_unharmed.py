@@ -225,19 +225,20 @@ def test_import_scans_if_the_backlog_for_a_replica_does_not_fit_into_the_source(
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("options", [NO_PSYNC, ()], ids=["scan", "replication"])
+@pytest.mark.parametrize("flags", [(), ("--allow-evictions",)], ids=["unasked", "allowed"])
 def test_cache_that_evicts_all_the_time_is_imported_and_the_last_line_counts_its_evictions(
-    node: Node, tmp_path: Path, options: tuple[str, ...]
+    node: Node, tmp_path: Path, options: tuple[str, ...], flags: tuple[str, ...]
 ) -> None:
     with redis_server(tmp_path, *options, "--maxmemory-policy", "allkeys-lru") as source:
         source("DEBUG POPULATE 3000 old 1000")
         leave_free(source, 0)
         load = f"SET new{{n}} {'x' * 5000}"
-        with Following(tmp_path, node, source.url) as following:
+        with Following(tmp_path, node, source.url, *flags) as following:
             with writing(source, load):
                 following.until_it_says("in sync")
                 ended = node.redan("import", source.url, "--verify")
             following.terminate()
-            following.ends_with(0, "nothing is left")
+            following.ends_with(*((0, "nothing is left") if flags else (4, "--allow-evictions accepts")))
         assert "may evict keys" in following.said.splitlines()[0]
         for said in (following.said, ended.said):
             [count] = re.findall(r"the source has evicted ([\d,]+)", last_line(said))
