@@ -276,7 +276,7 @@ def show(
     """Show the value of a key of any type; exit code 1 if it does not exist."""
     name, listing = argument_bytes(key, escapes), Listing(limit, output)
     kind, headings, elements = with_client(
-        connection, timeout, database, lambda client: _content_of(client, name, listing.count_to_read)
+        connection, timeout, database, lambda client: _content_of(client, name, listing)
     )
     shown = listing.cut(elements, "elements")
     if output == "json":
@@ -327,9 +327,13 @@ class Listing:
                 for entry in entries
             ]
         if any(entry.value_omitted for entry in entries):
-            self._notes.append("some values are too long for a table; -o raw and -o json show them")
-            self._is_partial = True
+            self.omit("some values are too long for a table; -o raw and -o json show them")
         return entries
+
+    def omit(self, note: str) -> None:
+        """Record something that is left out although the user has not asked for that."""
+        self._notes.append(note)
+        self._is_partial = True
 
     def end(self) -> None:
         """Say what was left out, and exit with EXIT_PARTIAL unless the user has asked for that."""
@@ -354,12 +358,12 @@ def _delete_prefix(client: Client, prefix: bytes) -> int:
     return deleted
 
 
-def _content_of(client: Client, key: bytes, count: int) -> tuple[str, tuple[str, ...], list[tuple[Any, ...]]]:
-    """Return the type of a key, the column headings for that type, and up to ``count`` elements (0 for all)."""
-    kind = str(client.execute("TYPE", key))
+def _content_of(client: Client, key: bytes, listing: Listing) -> tuple[str, tuple[str, ...], list[tuple[Any, ...]]]:
+    """Return the type of a key, the column headings for that type, and as many elements as the listing reads."""
+    kind, count = str(client.execute("TYPE", key)), listing.count_to_read
     match kind:
         case "hash":
-            return kind, *_fields_of(client, key, count)
+            return kind, *_fields_of(client, key, listing)
         case "list":
             return kind, ("VALUE",), [(value,) for value in client.list_range(key, 0, count - 1)]
         case "set":
@@ -377,17 +381,19 @@ def _content_of(client: Client, key: bytes, count: int) -> tuple[str, tuple[str,
     return kind, ("VALUE",), []
 
 
-def _fields_of(client: Client, key: bytes, count: int) -> tuple[tuple[str, ...], list[tuple[Any, ...]]]:
+def _fields_of(client: Client, key: bytes, listing: Listing) -> tuple[tuple[str, ...], list[tuple[Any, ...]]]:
     """Return the headings and rows of a hash. If a field expires, they include the TTL in seconds."""
-    rows = [*islice(client.hash_scan(key), count or None)]
+    rows = [*islice(client.hash_scan(key), listing.count_to_read or None)]
     ttls = _ttls_of(client, key, [field for field, _value in rows])
-    if not any(ttl is not None and isfinite(ttl) for ttl in ttls):
+    if ttls is None:
+        listing.omit("fields may have TTLs, which are not shown, because the user may not run HPTTL")
+    if ttls is None or not any(ttl is not None and isfinite(ttl) for ttl in ttls):
         return ("FIELD", "VALUE"), [*rows]
     return ("FIELD", "VALUE", "TTL"), [(*row, ttl) for row, ttl in zip(rows, ttls, strict=True) if ttl is not None]
 
 
-def _ttls_of(client: Client, key: bytes, fields: list[bytes]) -> list[float | None]:
-    """Return the TTLs of fields, or nothing if the cluster has no expiring fields yet or the user may not read them."""
+def _ttls_of(client: Client, key: bytes, fields: list[bytes]) -> list[float | None] | None:
+    """Return the TTLs of fields: none if the cluster has no expiring fields yet, None if the user may not read them."""
     from redan_client import RedanError, RequestError
 
     # The client would retry a call that needs a newer version until its timeout.
@@ -398,7 +404,9 @@ def _ttls_of(client: Client, key: bytes, fields: list[bytes]) -> list[float | No
         steps = range(0, len(fields), STEP_FIELDS)
         return [ttl for at in steps for ttl in client.hash_ttl(key, *fields[at : at + STEP_FIELDS])]
     except RedanError as error:
-        if error.code not in ("UNIMPLEMENTED", "PERMISSION_DENIED") and error.reason != "NEWER_VERSION_NEEDED":
+        if error.code == "PERMISSION_DENIED":
+            return None
+        if error.code != "UNIMPLEMENTED" and error.reason != "NEWER_VERSION_NEEDED":
             raise
         return []
 

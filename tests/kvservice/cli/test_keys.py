@@ -119,6 +119,14 @@ async def test_cli_show_command_prints_ttls_of_hash_fields(capsys: pytest.Captur
         assert ttls == ["inf", pytest.approx(8500, abs=500)]
 
 
+async def test_cli_show_exits_with_4_if_user_may_not_read_ttls_of_fields(capsys: pytest.CaptureFixture[str]) -> None:
+    async with serving() as (node, client):
+        await client.execute(b"HSET", b"k", b"a", b"1")
+        await client.execute(b"ACL", b"SETUSER", b"default", b"-hpttl")
+        for output in ("table", "json", "raw"):
+            assert "HPTTL" in await Terminal(node.api.address, capsys).run("show", "k", "-o", output, code=4)
+
+
 async def test_cli_shows_hash_without_calling_hpttl_in_cluster_with_older_nodes(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
