@@ -20,6 +20,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.simulation.clients import Client, Plan, Server
 from kvservice.simulation.clock import VirtualClock
+from kvservice.simulation.clock_faults import YEAR_MS
 from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.state_machine.tables.request_ids import prefix_for
@@ -35,8 +36,8 @@ SMALL_TABLES: Final = (
 SCRIPT: Final = b"return {redis.call('INCR', KEYS[1]), string.rep('x', 600)}"
 REMEMBERED_MAX: Final = 20
 """With several clients, this many requests reach further back than the table."""
-DELAY_MS: Final = 600_000
-"""More than the faults can delay an attempt, or move the clocks."""
+DELAY_MS: Final = 3 * YEAR_MS
+"""More than the faults can move the clocks of a majority forward. Such a jump makes a forgotten id seem older."""
 FAR_FUTURE_MS: Final = 1 << 59
 """A receiving node's time that never decides, so that the age does."""
 
