@@ -31,6 +31,7 @@ from kvservice.backup.errors import DamageError, UsageError
 from kvservice.backup.report import Report
 from kvservice.backup.store import open_private
 from kvservice.cluster import cluster_meta as meta_format
+from kvservice.cluster.index_offset import log_index, restored_cluster_id
 from kvservice.cluster.settings_record import record_of_restore
 from kvservice.commands.internal import shard_copies
 from kvservice.commands.internal.backups import RESTORED
@@ -96,7 +97,8 @@ async def restore(
             await asyncio.to_thread(wal.close)
         finally:
             wal.close(seal=False)
-        cluster_id = salt.hex() if seed is None else shard_copies.restored_id(archive.catalog.cluster_id, seed)
+        former_id = archive.catalog.cluster_id
+        cluster_id = restored_cluster_id() if seed is None else shard_copies.restored_id(former_id, seed)
         cluster_meta = meta_format.ClusterMeta(cluster_id, alone, span.snapshot.index, {name: salt.hex()}, latest=alone)
         meta = Meta(name.encode(), salt, True, meta_format.encode(cluster_meta), settings=record_of_restore())
         await asyncio.to_thread(write_meta, path, disk, meta)
@@ -121,7 +123,9 @@ async def _as_index(archive: Archive | DataDirectory, moment: Moment) -> Moment:
 
     If there is none, or its file is damaged, return the time, for which the restore then names the cause.
     """
-    if not moment.is_time or moment.value > archive.catalog.last_stamp_ms:
+    if not moment.is_time:
+        return Moment(log_index(moment.value, archive.catalog.cluster_id))
+    if moment.value > archive.catalog.last_stamp_ms:
         return moment
     with suppress(DamageError):
         for span in reversed(archive.catalog.spans()):

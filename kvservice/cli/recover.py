@@ -14,7 +14,6 @@ Leaves to the caller: making sure that the other members are gone. Acknowledged 
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -27,9 +26,10 @@ from kvservice.cli.complaint import complain
 from kvservice.cli.settings import EXIT_CLEAN, EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_USAGE
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.cluster_meta import ClusterMeta, recovery_point
+from kvservice.cluster.index_offset import restored_cluster_id
 from kvservice.cluster.intact_data import IntactSpan, find_intact_data, new_label
 from kvservice.settings.printable import printable
-from persistence.data_dir import DAMAGED, SALT_BYTES, DataDir, read_meta
+from persistence.data_dir import DAMAGED, DataDir, read_meta
 from persistence.disk import RealDisk
 from persistence.errors import Damaged, DataDirInUse, DiskFailed, StorageError
 from persistence.portable import sync_file
@@ -122,7 +122,7 @@ def _recover(directory: DataDir, disk: RealDisk, name: str, point: str, *, is_co
         alone = Configuration((name,), addresses={name: found.members.addresses.get(name, "")})
         _append(storage, found, name, alone)
         storage.wal.close()
-    cluster_id = os.urandom(SALT_BYTES).hex()
+    cluster_id = restored_cluster_id()
     renewed = cluster_meta._replace(
         cluster_id=cluster_id, founders={name: directory.salt.hex()}, is_quarantined=False, latest=alone
     )

@@ -41,6 +41,7 @@ from kvservice.cluster.founding import (
     refuse_other_members,
     starts_alone,
 )
+from kvservice.cluster.index_offset import restored_cluster_id
 from kvservice.cluster.intact_data import new_label, set_aside_data
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.rescued import list_rescues
@@ -181,7 +182,8 @@ async def cluster_meta_of(
         how, cluster_meta = "took over the data of version 0.1", ClusterMeta(directory_id, alone)
         refuse_other_members(config, directory, cluster_meta)
     elif snapshots:
-        how, cluster_meta = "founded it on a snapshot", ClusterMeta(directory_id, alone, snapshots[0].last_index)
+        how = "founded it on a snapshot"
+        cluster_meta = ClusterMeta(restored_cluster_id(), alone, snapshots[0].last_index)
         refuse_other_members(config, directory, cluster_meta)
         refuse_beside_own_data(config, rescues, cluster_meta.index, has_damage=not plane.may_found)
     elif config.join:

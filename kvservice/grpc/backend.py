@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Protocol
 
+from kvservice.cluster.index_offset import index_offset
 from kvservice.cluster.members import Members
 from kvservice.dispatch.connections import Connections
 from kvservice.grpc.callers import address_of, is_tls
@@ -81,6 +82,11 @@ class Backend:
         """The name of the cluster."""
         return self._members.cluster_id
 
+    @property
+    def index_offset(self) -> int:
+        """What is added to the log indexes that clients see."""
+        return index_offset(self._members.cluster_id, self.replica.machine)
+
     def header_for(self, context: CallContext) -> kv_pb2.ResponseHeader:
         """Return the header of a response that reflects the last commands of a call (grpc/indexed_session)."""
         return self.header(self._open[context].answered_index)
@@ -92,7 +98,7 @@ class Backend:
             cluster_id=self.cluster_id,
             node=self.config.name,
             term=replica.node.term,
-            index=index or replica.machine.index,
+            index=(index or replica.machine.index) + self.index_offset,
             feature_level=replica.machine.level,
         )
 

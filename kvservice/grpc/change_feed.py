@@ -13,7 +13,8 @@ far as it can; with small interleaved reads, none would catch up while keys chan
 older than the history gets COMPACTED, and so does one whose slot has moved since the position at which it began.
 
 Each shard has its own log, so the indexes that clients see have the shard's number in their high bits. A position of
-one shard is thus never taken for a position of another, which would skip changes.
+one shard is thus never taken for a position of another, which would skip changes. An offset does the same for a
+restored cluster and its predecessor (cluster/index_offset).
 
 Guarantees: each change is delivered once, in log order, provided the client resumes from ``next`` of its last response.
 Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
@@ -98,7 +99,6 @@ class ChangeFeedService:
         self._limit_history(frozenset())
         backend.replica.this_node.on_config_changed.append(self._limit_history)
         self._history.on_restart = self._changed
-        self._index_base = backend.config.shard << INDEX_BITS
         self._feeds = Feeds(self._index_base)
         self._callers: dict[Watcher, None] = {}
         self._distributed: Position = (0, 0)
@@ -170,6 +170,10 @@ class ChangeFeedService:
         machine = self._machine
         return self._history.next_in(machine.index) if machine.is_paused else (machine.index + 1, 0)
 
+    def _index_base(self) -> int:
+        """Return what is added to the log indexes that clients see."""
+        return (self._backend.config.shard << INDEX_BITS) + self._backend.index_offset
+
     def _scope_of(self, request: kv_pb2.WatchRequest) -> Scope:
         config = self._backend.config
         database = check_database(request.database, self._backend.replica.machine)
@@ -185,13 +189,15 @@ class ChangeFeedService:
         raise InvalidField("keys", "must be a key, a prefix or a range")
 
     def _start_of(self, request: kv_pb2.WatchRequest, scope: Scope, session: ApiSession) -> Position:
-        """Return where in this shard's log a feed begins. Raise Moved or Compacted for a position of another shard."""
+        """Return where in this shard's log a feed begins. Raise Moved or Compacted for a position of another log."""
         if not request.HasField("start"):
             return self._now
-        index = request.start.index - self._index_base
-        if index >> INDEX_BITS and self._machine.shards.owned is not None:
+        index = request.start.index - self._index_base()
+        if request.start.index >> INDEX_BITS != self._backend.config.shard and self._machine.shards.owned is not None:
             self._check_slot(scope, session, is_resuming=False)
             raise self._slot_has_moved(self._machine.index)
+        if index < 0:
+            raise self._of_another_log()
         return index, request.start.place
 
     def _check_slot(self, scope: Scope, session: ApiSession, *, is_resuming: bool) -> None:
@@ -218,7 +224,11 @@ class ChangeFeedService:
 
     def _slot_has_moved(self, index: int) -> Compacted:
         text = "the slot of these keys has moved to another shard; watch again from now, and then read the keys"
-        return Compacted(self._index_base + index + 1, text)
+        return Compacted(self._index_base() + index + 1, text)
+
+    def _of_another_log(self) -> Compacted:
+        text = "the position is not in this log, as after a restore; watch again from now, and then read the keys"
+        return Compacted(self._index_base() + self._machine.index + 1, text)
 
     def _refusal(self, name: bytes, scope: Scope) -> RedanError | None:
         """Return why a user may not read the whole key range, or None."""
@@ -266,7 +276,7 @@ class ChangeFeedService:
         raise Loading("this node is far behind the leader")
 
     async def _reach(self, session: ApiSession, start: Position) -> None:
-        """Wait until this node has applied the log up to ``start``. Raise NotReached if the log is shorter."""
+        """Wait until this node has applied the log up to ``start``. Raise RequestError if the log is shorter."""
         name = token_bytes(NAME_BYTES)
         # A barrier: once this entry is applied here, so is everything that was committed before it.
         [reply] = await session.run([[ONCE, name, WATCH]])
@@ -275,6 +285,8 @@ class ChangeFeedService:
             if start <= self._now:
                 return
             if self._machine.request_ids.knows(name):
+                if self._backend.index_offset:
+                    raise self._of_another_log()
                 raise NotReached(f"the log has {self._machine.index} entries, so it has no entry {start[0]}")
             await sleep(POLL_SECONDS)
         raise Loading("this node is far behind the leader")
@@ -287,7 +299,7 @@ class ChangeFeedService:
     def _check(self, watcher: Watcher) -> None:
         """Raise Compacted if the history no longer reaches back to the client's position."""
         if watcher.next < self._history.first:
-            raise Compacted(self._index_base + self._history.first_index)
+            raise Compacted(self._index_base() + self._history.first_index)
 
     async def _next(self, watcher: Watcher, pause_seconds: float) -> FeedResponse:
         """Return the next response; an empty one after ``pause_seconds`` without changes or if a check is due."""
@@ -448,7 +460,7 @@ class ChangeFeedService:
 
     def _packet(self, draft: Draft) -> FeedResponse:
         """Return a response with the changes of a draft."""
-        place = kv_pb2.WatchPosition(index=self._index_base + draft.end[0], place=draft.end[1])
+        place = kv_pb2.WatchPosition(index=self._index_base() + draft.end[0], place=draft.end[1])
         head = kv_pb2.WatchResponse(header=self._backend.header(), next=place).SerializeToString()
         return FeedResponse(b"".join([head, *draft.pieces]), draft.start, draft.end)
 

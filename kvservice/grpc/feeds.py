@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from asyncio import Future
 from collections import defaultdict, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -83,7 +83,7 @@ class Draft:
 
     def fill(self, changes: list[Change], feed: Feed) -> list[Change]:
         """Encode at least one change, and more until the response is full; return the remaining changes."""
-        piece, count = encoded(changes, feed.with_previous, feed.index_base, RESPONSE_BYTES - self.size_bytes)
+        piece, count = encoded(changes, feed.with_previous, feed.index_base(), RESPONSE_BYTES - self.size_bytes)
         self.pieces.append(piece)
         self.size_bytes += len(piece)
         self.end = changes[count - 1].behind
@@ -145,7 +145,7 @@ class Feed:
 
     __slots__ = ("index_base", "scope", "watchers", "with_previous")
 
-    def __init__(self, scope: Scope, with_previous: bool, index_base: int) -> None:
+    def __init__(self, scope: Scope, with_previous: bool, index_base: Callable[[], int]) -> None:
         self.scope = scope
         self.index_base = index_base
         self.with_previous = with_previous
@@ -155,8 +155,9 @@ class Feed:
 class Feeds:
     """All feeds of a node."""
 
-    def __init__(self, index_base: int = 0) -> None:
+    def __init__(self, index_base: Callable[[], int]) -> None:
         self._index_base = index_base
+        """Returns what is added to the log indexes that clients see."""
         self._all: dict[tuple[Scope, bool], Feed] = {}
         self._by_length: dict[int | None, dict[tuple[int, bytes], list[Feed]]] = {}
         """Feeds by prefix length, then by database and prefix. Single-key feeds are under the length None."""

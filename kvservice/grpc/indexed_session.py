@@ -34,8 +34,7 @@ class IndexedSession(CollectingSession[Submission]):
 
     def index_of_completed(self, commands: list[Args], submitted_index: int) -> int:
         """Return the index for the submission that is completing. ``submitted_index`` was applied when it was made."""
-        if self._first_index:
-            return max(self._first_index, submitted_index)
-        # The commands have run within an entry, on another node or through the relay between shards, or have waited.
         replica = self._connections.replica
-        return replica.machine.index if any(map(replica.table.may_write, commands)) else submitted_index
+        read_index, index = max(self._first_index, submitted_index), replica.machine.index
+        # A submission may run in parts, so a write can follow reads that have an index of their own.
+        return index if index != read_index and any(map(replica.table.may_write, commands)) else read_index

@@ -30,7 +30,7 @@ def has(scope: Scope, change: Change) -> bool:
 
 @given(st.lists(st.tuples(SCOPES, st.booleans())), st.data(), st.lists(CHANGES, min_size=1))
 def test_key_change_is_delivered_to_exactly_the_grpc_watches_that_cover_that_key(scopes, data, changes):
-    feeds = Feeds()
+    feeds = Feeds(lambda: 0)
     watchers = [feeds.join(scope, (1, 0), with_previous=with_previous) for scope, with_previous in scopes]
     gone = data.draw(st.lists(st.sampled_from(range(len(watchers))), unique=True)) if watchers else []
     for at in gone:

@@ -92,6 +92,19 @@ async def test_each_batch_of_a_pipeline_has_its_own_index():
     assert (long.index, short.index, short.replies.result()) == (first, first + 1, [COUNT + 1])
 
 
+@pytest.mark.parametrize("read", READS)
+async def test_index_of_a_batch_that_runs_in_parts_includes_its_own_write(read):
+    node = IndexedNode("FT.CREATE i PREFIX 1 k: SCHEMA n NUMERIC")
+    node.fill(COUNT)
+    node.say([b"RPUSH", b"list", *[b"x"] * COUNT])
+    node.work_in_background()
+    before = node.machine.index
+    commands = [READS[read].encode().split(), *[[b"GET", b"other"]] * COUNT, [b"SET", b"written", b"1"]]
+    submitted = session_on(node).submit(commands)
+    node.until(submitted.replies.done)
+    assert submitted.index == node.machine.index > before
+
+
 async def test_index_of_a_forwarded_read_leaves_out_what_the_follower_has_applied_since():
     cluster = cluster_led_by_n1()
     leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
