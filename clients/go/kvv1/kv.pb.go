@@ -633,7 +633,8 @@ type ResponseHeader struct {
 	Term uint64 `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`
 	// Index of a log entry. A call that only reads reflects every write up to this index, and perhaps later ones, so a
 	// Watch that begins after it misses no change. For a call that may write, such as EVAL or a batch with a write, it
-	// is the entry that the node had reached when it answered, which may have later writes too.
+	// is the entry that the node had reached when it answered, which may have later writes too. A cluster that was
+	// restored or recovered, or has shards, adds a constant to the indexes in headers and watches.
 	Index uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
 	// The feature level of the cluster, which never falls. Servers before 0.7.0 leave it at 0.
 	FeatureLevel  uint32 `protobuf:"varint,5,opt,name=feature_level,json=featureLevel,proto3" json:"feature_level,omitempty"`
@@ -8160,7 +8161,8 @@ type PipelineResponse struct {
 	Header *ResponseHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
 	// The batch_id of the request.
 	BatchId uint64 `protobuf:"varint,2,opt,name=batch_id,json=batchId,proto3" json:"batch_id,omitempty"`
-	// One reply for each command, in order. A failed command has an error here, and the others still run.
+	// One reply for each command, in order. A failed command has an error here, and the others still run, unless
+	// the stream is `ordered` and the command may be sent again.
 	Values        []*Value `protobuf:"bytes,3,rep,name=values,proto3" json:"values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9093,7 +9095,7 @@ func (x *KeyRange) GetEnd() []byte {
 // A position in the log, between two changes.
 type WatchPosition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Index of an entry. With shards, the bits above the 48 lowest hold the number of the shard.
+	// Index of an entry, as in a ResponseHeader. With shards, the bits above the 48 lowest hold the number of the shard.
 	Index uint64 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	// The number of changes in that entry that precede the position.
 	Place         uint32 `protobuf:"varint,2,opt,name=place,proto3" json:"place,omitempty"`
@@ -10900,7 +10902,8 @@ type WatchRequest struct {
 	//	*WatchRequest_Range
 	Keys isWatchRequest_Keys `protobuf_oneof:"keys"`
 	// The position to start from, such as `next` from the last response of a broken stream; absent to start now. A
-	// position beyond the end of the log belongs to another cluster, and gives OUT_OF_RANGE with the reason NOT_REACHED.
+	// position from before a restore or a recovery gives OUT_OF_RANGE with the reason COMPACTED. Any other position
+	// beyond the end of the log belongs to another cluster, and gives that reason or NOT_REACHED.
 	Start *WatchPosition `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
 	// Whether to include the previous values of keys.
 	WithPrevious bool `protobuf:"varint,6,opt,name=with_previous,json=withPrevious,proto3" json:"with_previous,omitempty"`
@@ -11031,7 +11034,7 @@ func (*WatchRequest_Range) isWatchRequest_Keys() {}
 // One change to a key. A command can make several changes, even to one key: SET with a TTL produces `set` and `expire`.
 type KeyChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Index of the entry in the log.
+	// Index of the entry in the log, as in a WatchPosition.
 	Index uint64 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
 	// Position among all changes of that entry, including those to other keys.
 	Place uint32 `protobuf:"varint,2,opt,name=place,proto3" json:"place,omitempty"`

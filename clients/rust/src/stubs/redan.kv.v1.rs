@@ -13,7 +13,8 @@ pub struct ResponseHeader {
     pub term: u64,
     /// Index of a log entry. A call that only reads reflects every write up to this index, and perhaps later ones, so a
     /// Watch that begins after it misses no change. For a call that may write, such as EVAL or a batch with a write, it
-    /// is the entry that the node had reached when it answered, which may have later writes too.
+    /// is the entry that the node had reached when it answered, which may have later writes too. A cluster that was
+    /// restored or recovered, or has shards, adds a constant to the indexes in headers and watches.
     #[prost(uint64, tag = "4")]
     pub index: u64,
     /// The feature level of the cluster, which never falls. Servers before 0.7.0 leave it at 0.
@@ -1662,7 +1663,8 @@ pub struct PipelineResponse {
     /// The batch_id of the request.
     #[prost(uint64, tag = "2")]
     pub batch_id: u64,
-    /// One reply for each command, in order. A failed command has an error here, and the others still run.
+    /// One reply for each command, in order. A failed command has an error here, and the others still run, unless
+    /// the stream is `ordered` and the command may be sent again.
     #[prost(message, repeated, tag = "3")]
     pub values: ::prost::alloc::vec::Vec<Value>,
 }
@@ -1846,7 +1848,7 @@ pub struct KeyRange {
 /// A position in the log, between two changes.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchPosition {
-    /// Index of an entry. With shards, the bits above the 48 lowest hold the number of the shard.
+    /// Index of an entry, as in a ResponseHeader. With shards, the bits above the 48 lowest hold the number of the shard.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     /// The number of changes in that entry that precede the position.
@@ -2235,7 +2237,8 @@ pub struct WatchRequest {
     #[prost(uint32, tag = "1")]
     pub database: u32,
     /// The position to start from, such as `next` from the last response of a broken stream; absent to start now. A
-    /// position beyond the end of the log belongs to another cluster, and gives OUT_OF_RANGE with the reason NOT_REACHED.
+    /// position from before a restore or a recovery gives OUT_OF_RANGE with the reason COMPACTED. Any other position
+    /// beyond the end of the log belongs to another cluster, and gives that reason or NOT_REACHED.
     #[prost(message, optional, tag = "5")]
     pub start: ::core::option::Option<WatchPosition>,
     /// Whether to include the previous values of keys.
@@ -2268,7 +2271,7 @@ pub mod watch_request {
 /// One change to a key. A command can make several changes, even to one key: SET with a TTL produces `set` and `expire`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyChange {
-    /// Index of the entry in the log.
+    /// Index of the entry in the log, as in a WatchPosition.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     /// Position among all changes of that entry, including those to other keys.
