@@ -13,10 +13,10 @@ import type { Connection } from './pool.js';
 import { type Argument, duration, encoded, isDataCommand, newId, onlyReads, type Reply, replyOf, type Text } from './values.js';
 
 /** Where the server's own cost of a message no longer shows; it takes 10,000. */
-const COMMANDS_PER_MESSAGE = 500;
+export const COMMANDS_PER_MESSAGE = 500;
 const BYTES_PER_MESSAGE = 512 * 1024;
 /** As much as fits into one attempt's timeout even on a slow machine; the rest uses further streams. */
-const MESSAGES_PER_STREAM = 20;
+export const MESSAGES_PER_STREAM = 20;
 
 export interface Queued {
   words: Buffer[];
@@ -265,7 +265,9 @@ class Batches {
   #take(position: number, reply: Reply, begun: number): void {
     if (reply instanceof RedanError) this.#failed(position, reply, begun);
     else this.results[position] = this.#at(position).read(reply);
-    if (reply instanceof RedanError && isSafe(reply, true)) this.error ??= reply;
+    // The node stops at a forgotten id, and a further stream would run ahead of what may not have run.
+    const stops = reply instanceof RedanError && (isSafe(reply, true) || reply.reason === 'REQUEST_ID_EXPIRED');
+    if (stops) this.error ??= reply;
     else if (this.error === null) this.#done = position + 1;
     else if (!(reply instanceof NotAppliedError || onlyReads(this.#at(position).words))) this.#isOvertaken = true;
   }

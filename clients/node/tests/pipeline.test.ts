@@ -4,6 +4,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
 import { Client, type ClientOptions, NotAppliedError, OutcomeUnknownError, RequestError } from '../src/index.js';
+import { COMMANDS_PER_MESSAGE, MESSAGES_PER_STREAM } from '../src/pipeline.js';
 import { connectionLost, leading, type Node, serve } from './stand_in.js';
 
 const QUICK = { timeout: 90_000, attemptTimeout: 30_000, firstPause: 1, longestPause: 10 };
@@ -81,6 +82,18 @@ test('pipeline fails if a later write has run', async () => {
     });
     assert.equal(node.asked.length, 1);
   }
+});
+
+test('pipeline opens no further stream after a forgotten request id', async () => {
+  const node = await serve();
+  const expired = { values: Array(COMMANDS_PER_MESSAGE).fill(failed('REQUEST_ID_EXPIRED', 'OUTCOME_UNKNOWN')) };
+  node.answers = [...Array(MESSAGES_PER_STREAM).fill(expired), allOk];
+  await using(node, {}, async (client) => {
+    const pipeline = client.pipeline();
+    for (let number = 0; number <= COMMANDS_PER_MESSAGE * MESSAGES_PER_STREAM; number += 1) pipeline.set('a', number);
+    await assert.rejects(pipeline.execute(), { name: 'OutcomeUnknownError', reason: 'REQUEST_ID_EXPIRED' });
+  });
+  assert.equal(node.asked.length, MESSAGES_PER_STREAM);
 });
 
 test('pipeline resends a later read that has run', async () => {

@@ -249,7 +249,8 @@ class Batches:
             result = python_value(value)
             if isinstance(result, RedanError):
                 self._failed(at, result)
-                if may_pass(result):
+                # The node stops at a forgotten id, and a further stream would run ahead of what may not have run.
+                if may_pass(result) or result.reason == "REQUEST_ID_EXPIRED":
                     self.last_error = self.last_error or result
                     continue
             else:

@@ -120,6 +120,17 @@ def test_pipeline_fails_if_a_later_write_has_run(
     assert (raised.value.reason, len(node.asked)) == ("OUT_OF_ORDER", 1)
 
 
+def test_pipeline_opens_no_further_stream_after_a_forgotten_request_id(node: Node) -> None:
+    expired = values(*[failed("REQUEST_ID_EXPIRED", kv_pb2.OUTCOME_UNKNOWN)] * COMMANDS_PER_MESSAGE)
+    node.answers = [*[expired] * MESSAGES_PER_STREAM, all_ok]
+    with Client(node.address, settings=QUICK) as client:
+        pipeline = client.pipeline()
+        for number in range(COMMANDS_PER_MESSAGE * MESSAGES_PER_STREAM + 1):
+            pipeline.set("a", number)
+        assert pipeline.execute(raise_errors=False)[-1].reason == "REQUEST_ID_EXPIRED"
+    assert len(node.asked) == MESSAGES_PER_STREAM
+
+
 def test_pipeline_resends_a_later_read_that_has_run(node: Node) -> None:
     old, new = kv_pb2.Value(bulk=b"old"), kv_pb2.Value(bulk=b"new")
     node.answers = [values(failed("NO_LEADER", kv_pb2.OUTCOME_NOT_APPLIED), old), values(OK, new)]
