@@ -188,6 +188,20 @@ def test_pipeline_whose_response_is_lost_is_applied_once(world: World, caller: C
         assert any(write.HasField("request_age") for write in writes)
 
 
+def test_resent_read_does_not_report_a_later_write_of_its_pipeline(world: World, caller: Caller, key: str) -> None:
+    def lose_leadership(request: kv_pb2.PipelineRequest, forward: Forward) -> bytes:
+        """Answer as a node does whose writes the next leader has committed: only they have an unknown outcome."""
+        forward()
+        lost = kv_pb2.CommandError(code=10, reason="LEADERSHIP_LOST", outcome=kv_pb2.OUTCOME_UNKNOWN)
+        not_run = kv_pb2.CommandError(code=14, reason="EARLIER_COMMAND_FAILED", outcome=kv_pb2.OUTCOME_NOT_APPLIED)
+        values = [kv_pb2.Value(error=error) for error in (lost, not_run, lost)]
+        return kv_pb2.PipelineResponse(batch_id=request.batch_id, values=values).SerializeToString()
+
+    disturb((world.given, world.advertised), first(lose_leadership))
+    _, exists, _ = caller.call(f"pipeline INCR {key}:first;EXISTS {key};INCR {key}")
+    assert (exists.isdigit(), stored(world.node, key)) == (False, b"1")
+
+
 @pytest.mark.parametrize("language", LANGUAGES)
 @pytest.mark.parametrize("call", ["increment {}", "pipeline INCR {}"], ids=["increment", "pipeline"])
 def test_retry_of_write_whose_id_is_forgotten_has_an_unknown_outcome(

@@ -248,13 +248,14 @@ class Batches {
         const isEarly = said.code === status.OK; // it ended in order, and not all of its messages were answered
         end(isEarly ? new OutcomeUnknownError('the stream ended before all was answered') : errorOfCall(said));
       });
+      // What precedes a write that may have run needs the age too, or the node would not check that it runs in order.
+      const { last, since } = this.#writesInDoubt();
       messages.forEach((positions, at) => {
         const commands = positions.map((position) => {
           const { words, requestId } = this.#at(position);
           return { args: words, requestId };
         });
-        const since = this.#since(positions[0] as number);
-        const requestAge = since === undefined ? null : duration(Math.max(1, begun - since));
+        const requestAge = (positions[0] as number) > last ? null : duration(Math.max(1, begun - since));
         stream.write({ batchId: String(at + 1), ...this.#scope, commands, ordered: true, requestAge });
       });
       stream.end();
@@ -275,12 +276,20 @@ class Batches {
   /** Note what a command that was sent failed with. */
   #failed(position: number, error: RedanError, begun: number): void {
     this.results[position] = afterUnknown(this.#unknown.get(position)?.error, error);
-    const since = this.#since(position) ?? begun;
+    const since = this.#unknown.get(position)?.since ?? begun;
     if (error instanceof OutcomeUnknownError) this.#unknown.set(position, { error, since });
   }
 
-  #since(position: number): number | undefined {
-    return this.#unknown.get(position)?.since;
+  /** Of the writes to send again that may have run, return the last position (or -1) and the earliest attempt. */
+  #writesInDoubt(): { last: number; since: number } {
+    let last = -1;
+    let since = Infinity;
+    for (const [position, unknown] of this.#unknown) {
+      if (position < this.#done || onlyReads(this.#at(position).words)) continue;
+      last = Math.max(last, position);
+      since = Math.min(since, unknown.since);
+    }
+    return { last, since };
   }
 
   /** Return the positions of the commands of each message of the next stream. */
@@ -292,8 +301,7 @@ class Batches {
       const { words } = this.#at(position);
       const length = words.reduce((sum, word) => sum + word.length + 4, 44);
       const isFull = positions.length >= COMMANDS_PER_MESSAGE || size + length > BYTES_PER_MESSAGE;
-      // The commands of a message share its age.
-      if (positions.length > 0 && (isFull || this.#since(position) !== this.#since(position - 1))) {
+      if (positions.length > 0 && isFull) {
         messages.push(positions);
         if (messages.length === MESSAGES_PER_STREAM) return messages;
         positions = [];

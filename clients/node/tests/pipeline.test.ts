@@ -65,8 +65,7 @@ test('pipeline resends everything from the first failed command on, with the age
     node.asked.map((request) => [keys(request).join(''), request.ordered, request.requestAge !== null]),
     [
       ['abcd', true, false],
-      ['c', true, true],
-      ['d', true, false],
+      ['cd', true, true],
     ],
   );
   assert.equal(node.asked[1].commands[0].requestId, node.asked[0].commands[2].requestId);
@@ -164,8 +163,7 @@ test('pipelined command outcome stays unknown if the retry is rejected', async (
   const [lost, refused] = [failed('LEADERSHIP_LOST', 'OUTCOME_UNKNOWN'), failed('OUT_OF_MEMORY', 'OUTCOME_NOT_APPLIED')];
   node.answers = [
     { values: [failed('NO_LEADER', 'OUTCOME_NOT_APPLIED'), lost, lost] },
-    { values: [refused] },
-    { values: [refused, failed('WRONG_TYPE', 'OUTCOME_REJECTED')] },
+    { values: [refused, refused, failed('WRONG_TYPE', 'OUTCOME_REJECTED')] },
   ];
   await using(node, {}, async (client) => {
     const pipeline = client.pipeline().set('a', 1).set('b', 1).set('c', 1);

@@ -185,7 +185,7 @@ class Batches:
         self._unknown: dict[int, OutcomeUnknownError] = {}
         """The last unknown outcome of each command that had one."""
         self._sent: dict[int, float] = {}
-        """When the first attempt of unknown outcome of each of them began."""
+        """When the first attempt of unknown outcome began, for each write among them."""
         self._is_overtaken = False
         """Whether a write has run after an earlier command that would have to be sent again."""
         self.last_error: RedanError | None = None
@@ -213,17 +213,18 @@ class Batches:
         """Begin an attempt; return its messages."""
         self.last_error, self._begun = None, now
         self._unanswered = deque(islice(self._parts(), MESSAGES_PER_STREAM))
+        # What precedes a write that may have run needs the age too, or the node would not check that it runs in order.
+        last = max(self._sent, default=-1)
+        age = now - min((sent for at, sent in self._sent.items() if at >= self._done), default=now)
         # gRPC may still take messages of a stream that broke, in a thread of its own: they belong to that stream alone.
-        parts = [(positions, self._sent.get(positions.start)) for positions in self._unanswered]
-        return (self._message(positions, None if sent is None else now - sent) for positions, sent in parts)
+        parts = [*self._unanswered]
+        return (self._message(positions, age if positions.start <= last else None) for positions in parts)
 
     def _parts(self) -> Iterator[range]:
         start, size_bytes = self._done, 0
         for at in range(start, len(self._queued)):
             length = self._queued[at].command.ByteSize()
-            is_full = at - start >= COMMANDS_PER_MESSAGE or size_bytes + length > BYTES_PER_MESSAGE
-            # The commands of a message share its age.
-            if at > start and (is_full or self._sent.get(at) != self._sent.get(start)):
+            if at > start and (at - start >= COMMANDS_PER_MESSAGE or size_bytes + length > BYTES_PER_MESSAGE):
                 yield range(start, at)
                 start, size_bytes = at, 0
             size_bytes += length
@@ -265,7 +266,8 @@ class Batches:
         self._results[at] = after_unknown(self._unknown.get(at), error)
         if isinstance(error, OutcomeUnknownError):
             self._unknown[at] = error
-            self._sent.setdefault(at, self._begun)
+            if not self._queued[at].only_reads:
+                self._sent.setdefault(at, self._begun)
 
     def ended(self) -> None:
         """Note that a stream ended in order. Raise OutcomeUnknownError unless all of its messages were answered."""

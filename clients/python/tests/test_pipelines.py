@@ -103,8 +103,7 @@ def test_pipeline_resends_everything_from_the_first_failed_command_on_with_the_a
     assert [results[0], results[2], results[3]] == [True, True, "OK"]
     assert [(names(sent), sent.ordered, sent.request_age.ToNanoseconds() > 0) for sent in node.requests()] == [
         ([b"a", b"b", b"c", b"RESETSTAT"], True, False),
-        ([b"c"], True, True),
-        ([b"RESETSTAT"], True, False),
+        ([b"c", b"RESETSTAT"], True, True),
     ]
 
 
@@ -194,8 +193,7 @@ def test_pipelined_write_that_may_have_been_applied_is_still_reported_so_after_r
     wrong = failed("WRONG_TYPE", kv_pb2.OUTCOME_REJECTED)
     node.answers = [
         values(failed("NO_LEADER", kv_pb2.OUTCOME_NOT_APPLIED), lost, lost, lost),
-        values(refused),
-        values(refused, wrong, OK),
+        values(refused, refused, wrong, OK),
     ]
     with Client(node.address, settings=QUICK) as client:
         pipeline = client.pipeline().set("a", 1).set("b", 1).set("c", 1).set("d", 1)
