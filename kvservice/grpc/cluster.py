@@ -18,6 +18,7 @@ from google.protobuf.duration_pb2 import Duration
 
 from kvservice.cluster.admin import CATCH_UP_SECONDS, Administration
 from kvservice.cluster.errors import ChangeRefused, NotTheLeader
+from kvservice.cluster.index_offset import index_offset
 from kvservice.cluster.members import Members
 from kvservice.dispatch.divergence import Agreement
 from kvservice.dispatch.replica import Replica
@@ -183,7 +184,7 @@ class ClusterService:
             cluster_id=members.cluster_id,
             node=members.name,
             term=replica.node.term,
-            index=replica.machine.index,
+            index=replica.machine.index + index_offset(members.cluster_id, replica.machine),
             feature_level=replica.machine.level,
         )
 

@@ -5,6 +5,7 @@ import shutil
 import grpc
 import pytest
 
+from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.backups import back_up, endpoint_of, redan, restored
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports
@@ -68,6 +69,9 @@ def test_indexes_in_the_headers_of_a_restored_cluster_begin_a_watch_and_name_a_r
         back_up(tmp_path / "later", node)
         watch(node)
         index = write(node, 3).index
+        with grpc.insecure_channel(endpoint_of(node)) as channel:
+            status = cluster_pb2_grpc.ClusterServiceStub(channel).Status(cluster_pb2.StatusRequest(), TIMEOUT_S)
+        assert status.header.index >= index
         write(node, 1)
         with grpc.insecure_channel(endpoint_of(node)) as channel:
             request = kv_pb2.WatchRequest(key=KEY, start=kv_pb2.WatchPosition(index=index + 1))
