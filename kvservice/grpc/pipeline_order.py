@@ -18,6 +18,7 @@ Leaves to the caller: passing the batches in order, and keeping a response back 
 from __future__ import annotations
 
 from collections import deque
+from functools import partial
 from itertools import groupby
 from typing import Final
 
@@ -43,7 +44,7 @@ Refused = list[tuple[int, RequestError]]
 def with_checks(table: CommandTable, commands: list[Args]) -> list[Args]:
     """Return the commands of a resent batch, with a REDAN.KNOWN for each write that has a request id."""
     checked: list[Args] = []
-    for has_id, group in groupby(commands, _has_id):
+    for has_id, group in groupby(commands, partial(_has_id, table)):
         run = [*group]
         # Between the writes, they would cost each script a commit of its own.
         checked += [_check_of(table, args) for args in run] if has_id else ()
@@ -51,8 +52,9 @@ def with_checks(table: CommandTable, commands: list[Args]) -> list[Args]:
     return checked
 
 
-def _has_id(args: Args) -> bool:
-    return args[0].startswith(ONCE)
+def _has_id(table: CommandTable, args: Args) -> bool:
+    # An unknown command of the client may begin in the same way.
+    return args[0].startswith(ONCE) and table.is_internal(args[0])
 
 
 def _check_of(table: CommandTable, write: Args) -> Args:
@@ -101,7 +103,7 @@ class PipelineOrder:
                 checks.append(reply)
                 continue
             self._add_refused(response, errors)
-            check = checks.popleft() if is_resent and _has_id(args) else None
+            check = checks.popleft() if is_resent and _has_id(self._table, args) else None
             if self._has_failed:
                 response.append(self._after_failure(args, reply))
             elif is_resent:

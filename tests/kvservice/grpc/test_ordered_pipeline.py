@@ -72,6 +72,11 @@ async def test_ordered_stream_goes_on_after_lasting_errors(node: Node) -> None:
     assert results(*responses) == ["OK", "WRONG_TYPE", "INVALID_REQUEST", "INVALID_REQUEST", b"v"]
 
 
+async def test_resent_unknown_command_is_not_taken_for_a_write_with_a_request_id(node: Node) -> None:
+    responses = await converse(node[1], batch("REDAN.ONCEMORE", "INCR k", is_resent=True))
+    assert results(*responses) == ["INVALID_REQUEST", 1]
+
+
 async def test_ordered_stream_stops_at_a_blocking_command_that_is_unblocked(node: Node) -> None:
     server, client = node
     call = client.kv.Pipeline(iter([batch("BLPOP jobs 0", "SET state done")]))
