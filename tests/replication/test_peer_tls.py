@@ -146,7 +146,8 @@ def test_peer_server_passes_certificates_to_grpc_again_only_after_they_change(
 async def test_peer_server_starts_with_several_listen_addresses(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
     async with PeerNode("n1", tmp_path / "1") as n1:
         server = PeerServer("127.0.0.1:0", n1.servicer, n1.options, pems["n1"])
-        await server.start(["127.0.0.2:0", "127.0.0.1:0"])
+        # The first address chooses the port, and only on 127.0.0.1 do other tests take ports too.
+        await server.start(["127.0.0.1:0", "127.0.0.2:0"])
         try:
             async with await Dialer(QUICK._replace(is_compiled=False), pems["n2"]).channel(server.address) as channel:
                 await asyncio.wait_for(channel.channel_ready(), WAIT_SECONDS)
