@@ -184,6 +184,9 @@ async def test_grpc_call_arriving_after_its_deadline_is_rejected() -> None:
         def time_remaining(self) -> float:
             return 0.0
 
+        def invocation_metadata(self) -> tuple[()]:
+            return ()
+
     async with serving() as (node, _client):
         with pytest.raises(DeadlinePassed):
             await node.api.gate.admit(Context())  # type: ignore[arg-type]
