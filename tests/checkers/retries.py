@@ -159,7 +159,8 @@ class Retries(Checker):
     def _open(self, wire: Wire, avoids_leader: bool, address: str) -> grpc.Channel:
         """Connect to the node at an address. For a client that is to use followers, it leads to the next node."""
         port = int(address.rpartition(":")[2])
-        [ports] = [each for shard in self.cluster.shards for each in shard.machines if each.grpc == port]
+        machines = [each for shard in self.cluster.shards for each in shard.machines]
+        [ports] = [each for each in machines if port in (each.grpc, each.grpc_tls)]
         members = [node.ports for node in self.cluster.nodes]
         if avoids_leader and ports in members:
             ports = members[members.index(ports) - 1]
