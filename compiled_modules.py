@@ -72,41 +72,19 @@ OPENSSL: Final = Library(
     "#include <openssl/ssl.h>\nconst void *probe(void) { return TLS_method(); }",
 )
 
-MODULES: Final[dict[str, tuple[Library, ...]]] = {
-    "kvservice.commands.base.collections_compiled": (),
-    "kvservice.commands.fast_cases_compiled": (),
-    "kvservice.commands.geo.grid_compiled": (),
-    "kvservice.commands.hyperloglog.registers_compiled": (),
-    "kvservice.commands.internal.request_ids_compiled": (),
-    "kvservice.commands.streams.adding_compiled": (),
-    "kvservice.commands.streams.groups_compiled": (),
-    "kvservice.commands.strings.bits_compiled": (),
-    "kvservice.dispatch.scripts.commands_compiled": (),
-    "kvservice.gateway.front": (),
-    "kvservice.grpc.changes_compiled": (),
-    "kvservice.grpc.field_counts_compiled": (),
+LIBRARIES_OF: Final[dict[str, tuple[Library, ...]]] = {
     "kvservice.grpc.front": (NGHTTP2,),
-    "kvservice.keyspace.database_compiled": (),
-    "kvservice.keyspace.expiry_times_compiled": (),
-    "kvservice.protocol.bulk_strings": (),
-    "kvservice.rdb.compiled": (),
-    "kvservice.rdb.lzf_compiled": (),
     "kvservice.scripting.host_compiled": (LUA,),
-    "kvservice.search.vectors_compiled": (),
-    "kvservice.state_machine.digest_compiled": (),
-    "kvservice.state_machine.fast_path": (),
-    "kvservice.state_machine.spec_table": (),
-    "kvservice.state_machine.tables.history_compiled": (),
-    "kvservice.structures.entries_compiled": (),
-    "kvservice.structures.packed": (),
-    "kvservice.structures.untracked_compiled": (),
-    "persistence.durable": (),
-    "persistence.framing_compiled": (),
     "replication.http2.compiled": (NGHTTP2, OPENSSL),
-    "replication.wire_compiled": (),
-    "replication.forward_wire_compiled": (),
 }
-"""The C libraries of each module. persistence/compiled.py chooses between a module and its Python fallback."""
+ROOT: Final = Path(__file__).parent
+MODULES: Final = {
+    name: LIBRARIES_OF.get(name, ())
+    for package in ("kvservice", "persistence", "replication")
+    for source in sorted((ROOT / package).rglob("*.pyx"))
+    for name in [".".join(source.relative_to(ROOT).with_suffix("").parts)]
+}
+"""Every .pyx file is a module, listed here with its C libraries."""
 SHARED_MODULE: Final = "persistence.cython_shared"
 """Cython's helper functions, which all other modules import instead of containing them. It has no source."""
 
