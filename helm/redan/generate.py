@@ -16,7 +16,7 @@ from typing import Any
 
 import yaml
 
-from kvservice.settings.config import ROTATION_SETTINGS, SETTINGS
+from kvservice.settings.config import REMOVED_SETTINGS, ROTATION_SETTINGS, SETTINGS
 from kvservice.settings.rows import Setting
 
 CHART = Path(__file__).resolve().parent
@@ -132,6 +132,8 @@ def generated() -> dict[Path, str]:
     schema_file, page_file = CHART / "values.schema.json", CHART / "VALUES.md"
     schema = json.loads(schema_file.read_text(encoding="utf-8"))
     schema["properties"]["settings"]["properties"] = settings_schema()
+    # These pass the schema too, for the same reason as REMOVED_CHOICES.
+    schema["properties"]["settings"]["patternProperties"] = {f"^{name}$": {} for name in REMOVED_SETTINGS}
     page = page_file.read_text(encoding="utf-8")
     before, begins, rest = page.partition(TABLE_BEGINS)
     _, ends, after = rest.partition(TABLE_ENDS)

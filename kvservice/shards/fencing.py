@@ -52,7 +52,7 @@ class Fencing:
     def start(self) -> None:
         """Note the shards that have to be tried before this node serves."""
         self._untried, self._ticks = self._other_owners(), 0
-        self._is_confirmed = not self._replica.config.shard_waits_at_start
+        self._is_confirmed = False
 
     def _other_owners(self) -> set[int]:
         shards = () if self._map.plan is None else self._map.plan.shards

@@ -16,11 +16,11 @@ from tests.kvservice.shards.fake_shards import Network, Node
 
 
 @pytest.fixture
-def network(request: pytest.FixtureRequest) -> Network:
+def network() -> Network:
     """Return two shards, of which shard 1 owns the slot of the key k."""
     network = Network()
     network.prepare()
-    network.add(1, "one", "b:1", **getattr(request, "param", {}))
+    network.add(1, "one", "b:1")
     network.run(1)
     network.set_goal(bytes(slot == slot_of(b"k") for slot in range(SLOTS)), 0, 1)
     network.run(3)
@@ -133,11 +133,6 @@ def test_operator_confirmation_lets_isolated_shard_serve(network: Network) -> No
 
 def test_node_rejoining_a_serving_shard_serves_without_reaching_other_shards(network: Network) -> None:
     network.nodes["b:1"].replica.this_node.members = NO_OTHER_MEMBERS._replace(is_any_serving=lambda: True)
-    assert restart_alone(network).say("SET k 2", 0.1) == [OK]
-
-
-@pytest.mark.parametrize("network", [{"shard_waits_at_start": False}], indirect=True)
-def test_isolated_shard_serves_after_restart_if_configured_not_to_wait_for_other_shards(network: Network) -> None:
     assert restart_alone(network).say("SET k 2", 0.1) == [OK]
 
 
