@@ -2,7 +2,7 @@
 # Build: docker build -t redan .
 # Run:   docker run --read-only --tmpfs /tmp -p 6379:6379 -p 7400:7400 -v redan:/data -e REDAN_REQUIREPASS=… redan
 # Redis Cluster clients use the port 6390. Containers that form a cluster also need REDAN_CLUSTER_SECRET.
-# Three nodes and Prometheus: compose.yaml. With TLS and users: compose/tls.yaml, compose/users.yaml.
+# Three nodes and Prometheus: deploy/compose.yaml. With TLS and users: the files in deploy/compose.
 #
 # The first stage builds Redan, and the second contains only what it needs to run. A node writes only to /data.
 # To build through a PyPI mirror, add --secret id=pip.conf,src=pip.conf. That file does not end up in the image.

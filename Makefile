@@ -101,19 +101,19 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: program
 program: ## Everyday: Install Redan and its pinned dependencies into .venv; as root, also install a compiler
-	@.ci/install/program
+	@install/program
 
 .PHONY: install
 install: program ## Everyday: Also install what `make test` needs
-	@.ci/install/tools
+	@install/tools
 
 .PHONY: run
 run: program ## Everyday: Serve on the default ports, with the data in ./data
-	@{ $(BIN)/python .ci/install/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
+	@{ $(BIN)/python install/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
 .PHONY: demo
 demo: program ## Everyday: Run a job queue on three nodes, kill their leader three times, and count the jobs
-	@.ci/install/demo
+	@install/demo
 	@$(BIN)/python examples/demo.py
 
 .PHONY: test
@@ -212,14 +212,14 @@ proto-check: install ## Generated files: Lint the protobufs, and check that they
 
 .PHONY: config-files
 config-files: install ## Generated files: Generate .env.example, redan.toml, and the chart's VALUES.md and schema
-	$(BIN)/redan config example --format env >.env.example
-	$(BIN)/redan config example --format toml >redan.toml
+	$(BIN)/redan config example --format env >deploy/.env.example
+	$(BIN)/redan config example --format toml >deploy/redan.toml
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py
 
 .PHONY: config-check
 config-check: install ## Generated files: Check that .env.example and redan.toml are up to date
-	$(BIN)/redan config example --format env | diff -u .env.example -
-	$(BIN)/redan config example --format toml | diff -u redan.toml -
+	$(BIN)/redan config example --format env | diff -u deploy/.env.example -
+	$(BIN)/redan config example --format toml | diff -u deploy/redan.toml -
 
 .PHONY: helm-check
 helm-check: install ## Generated files: Check that the chart's table and schema are up to date

@@ -25,6 +25,7 @@ from tests.harness.links import NamespaceLinks
 from tests.image.containers import BUILT, Container, Mount, Security, built_image
 from tests.image.sources import ROOT
 
+DEPLOY: Final = ROOT / "deploy"
 PASSWORD: Final = "correct horse battery staple"
 FILES: Final = {"REDAN_REQUIREPASS_FILE": "./password", "REDAN_CLUSTER_SECRET_FILE": "./cluster-secret"}
 _READ_SECONDS_MAX: Final = 60
@@ -52,7 +53,7 @@ def read(*overlays: str, **variables: str) -> tuple[int, str]:
         pytest.skip("build/image/compose-config is not there; `make image` builds it where Go is")
     ended = subprocess.run(
         [program, "compose.yaml", *overlays],
-        cwd=ROOT,
+        cwd=DEPLOY,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -135,7 +136,7 @@ class ComposedNode:
         mounts = []
         for volume in self._service["volumes"]:
             if volume["type"] == "bind":  # the test's folder stands for that of compose.yaml
-                source = self._folder / Path(volume["source"]).relative_to(ROOT)
+                source = self._folder / Path(volume["source"]).relative_to(DEPLOY)
                 mounts.append(Mount(source, volume["target"], read_only=volume["read_only"]))
                 continue
             source = new_volume(self._folder / self.name / volume["source"], volume["target"])

@@ -22,13 +22,13 @@ from kvservice.settings.config import Config
 from kvservice.settings.sources import load_config
 from tests.harness.links import NamespaceLinks, has_namespaces, inside
 from tests.helm.charts import program
-from tests.image.composed import FILES, PASSWORD, ComposedNode, composed, nodes, read
+from tests.image.composed import DEPLOY, FILES, PASSWORD, ComposedNode, composed, nodes, read
 from tests.image.containers import WAIT_SECONDS_MAX, Container, built_image, redis_cli, wait_until
 from tests.image.sources import ROOT
 
 # Containers can start slowly on a busy machine.
 pytestmark = pytest.mark.timeout(600)
-SCRAPES: Final = ROOT / "compose" / "prometheus.yml"
+SCRAPES: Final = DEPLOY / "compose" / "prometheus.yml"
 OVERLAYS: Final = ("compose/tls.yaml", "compose/users.yaml")
 ADMIN_PORT: Final = 7402
 POLL_SECONDS: Final = 0.1
@@ -56,7 +56,7 @@ def mounted_in_prometheus(folder: Path, *overlays: str) -> Path:
         if volume["type"] == "bind":
             assert target.parent == Path("/etc/prometheus")
             source = Path(volume["source"])
-            made = folder / source.relative_to(ROOT)
+            made = folder / source.relative_to(DEPLOY) if source.is_relative_to(DEPLOY) else source
             (folder / target.name).write_bytes((made if made.exists() else source).read_bytes())
     return folder / "prometheus.yml"
 
@@ -91,7 +91,7 @@ def test_compose_nodes_differ_only_in_name_ports_and_volume() -> None:
 def test_compose_publishes_cluster_ports_under_the_addresses_that_nodes_report(
     overlays: tuple[str, ...], variable: str
 ) -> None:
-    assert f"127.0.0.1 {' '.join(nodes())}\n" in (ROOT / "compose.yaml").read_text()
+    assert f"127.0.0.1 {' '.join(nodes())}\n" in (DEPLOY / "compose.yaml").read_text()
     for name in nodes():
         service = composed(*overlays)["services"][name]
         port = service["environment"][variable].rpartition(":")[2]
@@ -208,7 +208,7 @@ def test_compose_cluster_keeps_serving_after_leader_stops(tmp_path: Path, links:
 
 def prepare_as_the_overlays_say(folder: Path) -> None:
     for overlay in OVERLAYS:
-        (command,) = re.findall(r"^#   (mkdir .*)", (ROOT / overlay).read_text().replace("\\\n#", ""), re.MULTILINE)
+        (command,) = re.findall(r"^#   (mkdir .*)", (DEPLOY / overlay).read_text().replace("\\\n#", ""), re.MULTILINE)
         subprocess.run(["sh", "-c", command], cwd=folder, check=True, capture_output=True, timeout=60, umask=0o022)
     os.chown(folder / "redan-tls" / "tls.key", 10001, -1)
 

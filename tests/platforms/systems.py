@@ -64,7 +64,7 @@ def source_archive(folder: Path) -> None:
 def conda_python(version: str) -> Path:
     """Install a Python of conda-forge into build/, and return its program."""
     folder = ROOT / "build" / f"python-{version}"
-    subprocess.run([sys.executable, ROOT / ".ci/install/conda_packages.py", folder, f"python={version}"], check=True)
+    subprocess.run([sys.executable, ROOT / "install/conda_packages.py", folder, f"python={version}"], check=True)
     return folder / "bin" / "python"
 
 

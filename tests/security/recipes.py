@@ -7,9 +7,10 @@ import yaml
 
 from tests.harness.process import ROOT
 
+DEPLOY = ROOT / "deploy"
 DOCUMENTS = (
     *("*.md", "docs/**/*.md", "clients/*/README.md", "helm/redan/*.md"),
-    *("Dockerfile", "systemd/*", "kvservice/cli/*.py"),
+    *("Dockerfile", "deploy/systemd/*", "kvservice/cli/*.py"),
 )
 
 
@@ -41,11 +42,11 @@ def recipes():
         yield f"redan serve in {place}", variables_in(line) | flags
     for place, block in found_in_documents(r"(?s)```toml\n(.*?)```"):
         yield f"TOML in {place}", tomllib.loads(block)
-    yield "redan.toml", tomllib.loads((ROOT / "redan.toml").read_text())
-    for path in (ROOT / ".env.example", *sorted(ROOT.glob("systemd/*"))):
+    yield "redan.toml", tomllib.loads((DEPLOY / "redan.toml").read_text())
+    for path in (DEPLOY / ".env.example", *sorted(DEPLOY.glob("systemd/*"))):
         yield path.name, variables_in(re.sub(r"(?m)^#.*", "", path.read_text()))
-    base = services_of(ROOT / "compose.yaml")
-    for path in (ROOT / "compose.yaml", *sorted(ROOT.glob("compose/*.yaml"))):
+    base = services_of(DEPLOY / "compose.yaml")
+    for path in (DEPLOY / "compose.yaml", *sorted(DEPLOY.glob("compose/*.yaml"))):
         for name, service in services_of(path).items():
             if (base.get(name, {}) | service).get("image") == "redan":
                 variables = base.get(name, {}).get("environment", {}) | service.get("environment", {})

@@ -188,7 +188,7 @@ def test_make_run_works_without_compiler_and_compiles_modules_once_there_is_one(
     assert {re.sub("[_.]", "-", line.partition("==")[0]).lower() for line in frozen} == {
         pin.partition("==")[0] for pin in pins("requirements.lock")
     }
-    newcomer.run(str(newcomer.clone / ".ci/install/demo"))
+    newcomer.run(str(newcomer.clone / "install/demo"))
     newcomer.run(str(python), "-c", "import demo, fenced_lock", folder=newcomer.clone / "examples")
     if shutil.which("gcc", path=SYSTEM_PATH) is None:
         return

@@ -18,7 +18,7 @@ from tests.harness.cluster_processes import free_ports
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 from tests.helm.charts import program
 
-UNIT = ROOT / "systemd" / "redan.service"
+UNIT = ROOT / "deploy" / "systemd" / "redan.service"
 TEMPLATE = UNIT.with_name("redan@.service")
 
 

@@ -333,8 +333,8 @@ def test_runtime_config_change_is_atomic() -> None:
 
 
 def test_generated_example_config_files_are_up_to_date() -> None:
-    assert (ROOT / ".env.example").read_text() == example_environment()
-    assert (ROOT / "redan.toml").read_text() == example_toml()
+    assert (ROOT / "deploy/.env.example").read_text() == example_environment()
+    assert (ROOT / "deploy/redan.toml").read_text() == example_toml()
 
 
 def test_uncommented_example_config_files_equal_the_defaults() -> None:

@@ -1,4 +1,4 @@
-# Three nodes on this machine, and Prometheus, which scrapes them and evaluates the alerting rules.
+# Three nodes on this machine, and Prometheus, which scrapes them and evaluates the alerting rules. In this folder:
 #
 #   (umask 022; openssl rand -hex 24 >redan-password; openssl rand -hex 24 >redan-cluster-secret)   # uid 10001 reads them
 #   export REDAN_REQUIREPASS_FILE=./redan-password REDAN_CLUSTER_SECRET_FILE=./redan-cluster-secret
@@ -14,11 +14,12 @@
 # The console is at http://localhost:7402/. compose/tls.yaml adds TLS, and compose/users.yaml adds users.
 # The ports are published only on 127.0.0.1. `docker compose down` keeps the data, unless you add --volumes.
 
+# The volumes are named after this, and not after the folder.
 name: redan
 
 x-node: &node
   image: redan
-  build: .
+  build: ..
   user: "10001:10001"
   read_only: true
   tmpfs: /tmp:mode=1777,size=64m
@@ -68,7 +69,7 @@ services:
     restart: unless-stopped
     volumes:
       - ./compose/prometheus.yml:/etc/prometheus/prometheus.yml:ro
-      - ./helm/redan/files/alerts.yaml:/etc/prometheus/redan-alerts.yaml:ro
+      - ../helm/redan/files/alerts.yaml:/etc/prometheus/redan-alerts.yaml:ro
       - prometheus:/prometheus
     ports: ["127.0.0.1:9090:9090"]
 
