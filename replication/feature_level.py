@@ -3,6 +3,9 @@
 Anything that an earlier version could not read, such as a new command in the log or a new state table, has the level of
 the first version that can. A cluster uses it only once every member has announced that level in its greeting.
 
+A node replays a log of any level, but serves only from OLDEST_SERVING_LEVEL on, and refuses older peers. So only code
+that applies entries or reads stored data may ask for a lower level.
+
 1. Keys, members, and the replies kept for request-id deduplication.
 2. Transactions, scripts, the other state tables (kvservice/state_machine/tables/registry), and the origin header that
    identifies forwarded calls in an entry (kvservice/protocol/origins).
@@ -26,6 +29,8 @@ from typing import Final
 
 OLDEST_LEVEL: Final = 1
 """The level of a version that announces none, and of every cluster until it is raised."""
+OLDEST_SERVING_LEVEL: Final = 7
+"""No data command is served, and no peer is accepted, below this level. The previous release must support it."""
 NEWEST_LEVEL: Final = 8
 """What this version can read."""
 LEVEL_3: Final = 3
@@ -35,3 +40,10 @@ LEVEL_6: Final = 6
 LEVEL_7: Final = 7
 LEVEL_8: Final = 8
 """An entry is applied with the corrections of a level only if the log had reached that level before it."""
+
+ADVICE_FOR_OLD_RELEASES: Final = (
+    "Stop all nodes and start them with the new version, or first upgrade them one at a time to 0.6.0"
+)
+ADVICE_FOR_HELD_UPGRADES: Final = (
+    "Finish the held upgrade first: restart each node in turn with 0.6.0 and without feature_level_max"
+)

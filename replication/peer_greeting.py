@@ -2,7 +2,8 @@
 
 Guarantees: a stream carries nothing before its greeting is accepted. The greeting is refused, with a text that names
 both sides, if the peer is of another cluster, has an unexpected name (its address was reassigned), has this node's own
-name, runs a version too old for the cluster's log, or runs on an old copy of its data directory.
+name, runs a version too old for this one or for the cluster's log, holds the cluster at a level that this version does
+not serve, or runs on an old copy of its data directory.
 Leaves to the caller: authenticating the name, which certificates do.
 """
 
@@ -12,7 +13,13 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 from redan.raft.v1 import raft_pb2
-from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import (
+    ADVICE_FOR_HELD_UPGRADES,
+    ADVICE_FOR_OLD_RELEASES,
+    NEWEST_LEVEL,
+    OLDEST_LEVEL,
+    OLDEST_SERVING_LEVEL,
+)
 from replication.wiring import unconnected
 
 ADVICE_FOR_COPIES: Final = (
@@ -219,11 +226,28 @@ class NodeIdentity:
         is_for_member = greeting.receiver == self.name != greeting.sender and not greeting.in_return
         return is_for_member and greeting.cluster_id not in ("", self.cluster_id)
 
+    def refusal_of_version(self, name: str, announced: int) -> str:
+        """Return why a node that announces a feature level cannot take part, or an empty string."""
+        readable, reached = max(announced, OLDEST_LEVEL), self.cluster_level()
+        if readable >= max(reached, OLDEST_SERVING_LEVEL):
+            return ""
+        if reached >= OLDEST_SERVING_LEVEL:
+            return too_old(name, readable, reached)
+        return (
+            f"{name} runs a version that is too old: it reads feature level {readable}, and {self.name} works only "
+            f"with nodes of level {OLDEST_SERVING_LEVEL} or higher. {ADVICE_FOR_OLD_RELEASES}"
+        )
+
     def _check_levels(self, greeting: raft_pb2.Greeting) -> None:
-        """Raise GreetingRefused if either node could not read the other's log."""
-        readable, reached = max(greeting.feature_level, OLDEST_LEVEL), self.cluster_level()
-        if readable < reached:
-            raise GreetingRefused(too_old(greeting.sender, readable, reached))
+        """Raise GreetingRefused if the two versions cannot run side by side in this cluster."""
+        if refusal := self.refusal_of_version(greeting.sender, greeting.feature_level):
+            raise GreetingRefused(refusal)
+        held, reached = greeting.feature_level_max, max(greeting.cluster_level, self.cluster_level())
+        if held and max(held, reached) < OLDEST_SERVING_LEVEL:
+            raise GreetingRefused(
+                f"{greeting.sender} holds the cluster at feature level {held}, and the version of {self.name} serves "
+                f"only from level {OLDEST_SERVING_LEVEL} on. {ADVICE_FOR_HELD_UPGRADES}"
+            )
         if greeting.cluster_level > NEWEST_LEVEL:
             raise GreetingRefused(too_old(self.name, NEWEST_LEVEL, greeting.cluster_level))
 

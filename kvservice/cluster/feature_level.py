@@ -1,8 +1,11 @@
 """Raises the cluster's feature level once all members support a newer one (replication/feature_level).
 
 The leader raises the level with a log entry, once every other member, voter or learner, has announced support in its
-greeting. A member's announcement stays valid until its next one, even while the member is down. From level 4 on,
-the leader keeps the cluster's number of databases at the fewest that a member has, in the same way.
+greeting. A member's announcement stays valid until its next one, even while the member is down. The leader keeps the
+cluster's number of databases at the fewest that a member has, in the same way.
+
+It raises the level to OLDEST_SERVING_LEVEL without waiting for anybody, because an older member is refused anyway
+(replication/peer_greeting). So a majority can serve, and remove a dead member, whatever release wrote its directories.
 
 A member with ``feature_level_max`` counts as supporting no more than that, so one such member holds an upgrade, whoever
 leads. The greeting has it in a field of its own, because the member can still read a cluster that is already higher.
@@ -14,7 +17,10 @@ B. Members of a new cluster, or of one whose last member was just upgraded, wait
 C. A node stops waiting when it learns that a member does not support the level, or that the cluster has reached it.
 D. A node that hears from no peer waits for SETTLE_SECONDS.
 
-Guarantees: the level never falls. An entry that only some members could read is never proposed.
+If the cluster is still below OLDEST_SERVING_LEVEL then, the node goes on waiting (``await_serving_level``). It votes
+and applies entries meanwhile.
+
+Guarantees: the level never falls. An entry that an accepted member could not read is never proposed.
 Leaves to the caller: calling ``check`` after a greeting, a leader change or a membership change.
 """
 
@@ -30,12 +36,14 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
 from kvservice.state_machine.tables.databases import DatabaseCount
-from replication.feature_level import LEVEL_4, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL, OLDEST_SERVING_LEVEL
 from replication.node import Node
 
 SETTLE_SECONDS: Final = 5.0
 """Several elections."""
 POLL_SECONDS: Final = 0.001
+SLOW_POLL_SECONDS: Final = 0.05
+"""For a wait that may last until an operator acts."""
 
 log = Log("cluster")
 
@@ -67,6 +75,11 @@ class Levels:
         self.is_held = False
         """Whether this node proposes no change, so that the old version can take over if its start is refused."""
 
+    @property
+    def may_serve(self) -> bool:
+        """Whether the cluster has reached the level from which this version serves data commands."""
+        return self._replica.machine.level >= OLDEST_SERVING_LEVEL
+
     def check(self, node: Node) -> None:
         """On the leader, raise the level and change the number of databases as far as all members allow."""
         reached = self._replica.machine.tables.level
@@ -80,13 +93,12 @@ class Levels:
     def _changes(self, peers: Collection[str]) -> list[Args]:
         """Return the commands that bring the level and the number of databases up to date."""
         machine = self._replica.machine
-        readable = min([self._own, *map(self._announced_by, peers)])
+        readable = max(OLDEST_SERVING_LEVEL, min([self._own, *map(self._announced_by, peers)]))
         commands = [raising(readable)] if readable > machine.tables.level else []
-        if max(readable, machine.tables.level) >= LEVEL_4:
-            # A member that has not greeted may have just as many as the cluster uses now.
-            counts = [self._databases_of(peer) or machine.context.database_count for peer in peers]
-            if (fewest := min([len(machine.databases), *counts])) != self._count.value:
-                commands.append([DATABASES, b"%d" % fewest])
+        # A member that has not greeted may have just as many as the cluster uses now.
+        counts = [self._databases_of(peer) or machine.context.database_count for peer in peers]
+        if (fewest := min([len(machine.databases), *counts])) != self._count.value:
+            commands.append([DATABASES, b"%d" % fewest])
         return commands
 
     def _answered(self, _replies: list[Reply]) -> None:
@@ -96,10 +108,11 @@ class Levels:
     async def settle(self, node: Node, scheduler: Scheduler = EVENT_LOOP) -> None:
         """Wait for the newest level, if it can be expected; see the module header."""
         until = scheduler.now() + SETTLE_SECONDS
-        self.check(node)
         while self._replica.machine.level < self._own and not node.is_stopped:
+            self.check(node)
             levels = list(map(self._announced_by, node.raft.peers))
-            if levels and (scheduler.now() >= until or any(0 < level < self._own for level in levels)):
+            is_final = self.may_serve and any(0 < level < self._own for level in levels)
+            if is_final or (levels and scheduler.now() >= until):
                 return
             await scheduler.sleep(POLL_SECONDS)
         # The first command of a sole member must already find the databases that it was started with.
@@ -107,3 +120,27 @@ class Levels:
             self.check(node)
             await scheduler.sleep(POLL_SECONDS)
         self.check(node)
+
+    async def await_serving_level(
+        self, node: Node, meanwhile: Callable[[], None], scheduler: Scheduler = EVENT_LOOP
+    ) -> None:
+        """Wait until ``may_serve`` or until the node stops, and call ``meanwhile`` between entries."""
+        remind_s = scheduler.now()
+        while not (self.may_serve or node.is_stopped):
+            if scheduler.now() >= remind_s:
+                remind_s = scheduler.now() + SETTLE_SECONDS
+                log.warning(Event.FEATURE_LEVEL_AWAITED, text=self._reason_to_wait(node))
+            self.check(node)
+            self._replica.machine.between_entries(meanwhile)
+            await scheduler.sleep(SLOW_POLL_SECONDS)
+
+    def _reason_to_wait(self, node: Node) -> str:
+        level = self._replica.machine.level
+        text = f"the cluster is at feature level {level}, and this version serves from level {OLDEST_SERVING_LEVEL} on"
+        silent = ", ".join(peer for peer in node.raft.peers if not self._announced_by(peer)) or "none"
+        if node.leader_id is None or node.is_leader:
+            return f"{text}. Start a majority of the members with this version. Down or refused: {silent}"
+        return (
+            f"{text}. The leader {node.leader_id} waits for all members: upgrade it, or upgrade or remove those that "
+            f"are down or refused: {silent}"
+        )

@@ -38,11 +38,10 @@ from persistence.disk import Disk
 from redan.raft.v1 import raft_pb2
 from replication.core import membership
 from replication.core.membership import Configuration
-from replication.feature_level import OLDEST_LEVEL
 from replication.leased_node import LeasedNode
 from replication.peer_aliases import Aliases
 from replication.peer_channel import Dialer, PeerOptions
-from replication.peer_greeting import Introduction, NodeIdentity, too_old
+from replication.peer_greeting import Introduction, NodeIdentity
 from replication.peer_secret import ClusterSecret, printable_name
 from replication.peer_server import PeerServer
 from replication.peer_servicer import Attached, ForwardStream, PeerServicer, PortRules, RpcRefused
@@ -311,9 +310,8 @@ class PeerPlane:
             name, address = parse_member_name(request.name), str(parse_reachable_address(request.peer_address))
         except ValueError as error:
             raise RpcRefused(grpc.StatusCode.INVALID_ARGUMENT, str(error)) from error
-        readable, reached = max(request.feature_level, OLDEST_LEVEL), self.identity.cluster_level()
-        if readable < reached:
-            raise RpcRefused(grpc.StatusCode.FAILED_PRECONDITION, too_old(name, readable, reached))
+        if refusal := self.identity.refusal_of_version(name, request.feature_level):
+            raise RpcRefused(grpc.StatusCode.FAILED_PRECONDITION, refusal)
         progress = node.raft.progress.get(name)
         known = members.configuration.addresses.get(name)
         if name == members.name or (known not in (None, address) and progress is not None and progress.is_active):

@@ -186,9 +186,13 @@ class Event(StrEnum):
         "quarantine_begun",
         "This node may lack entries that it had acknowledged. It does not vote until it has caught up.",
     )
+    FEATURE_LEVEL_AWAITED = (
+        "feature_level_awaited",
+        "A starting node does not serve, because its cluster's feature level is too low. Says what to do, every 5 s.",
+    )
     FEATURE_LEVEL_REACHED = (
         "feature_level_reached",
-        "Every member supports this feature level. The cluster now uses its features, and refuses earlier versions.",
+        "The cluster now uses the features of this level, and refuses versions that do not support it.",
     )
     QUARANTINE_ENDED = "quarantine_ended", "This node has caught up, and its quarantine is over."
     DAMAGE_SET_ASIDE = (

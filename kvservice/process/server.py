@@ -331,7 +331,8 @@ class Server:
         if self.shards.links.is_in_own_plan and not self.peers.is_on_loopback:
             plan = self.parts.this_node.shard_map.plan
             await refuse_other_machines(self.config, shard_addresses(self.config, plan))
-        await self.group.settle()
+        # Otherwise `systemctl start` would hang until a majority runs.
+        await self.group.settle(on_long_wait=lambda: systemd.notify("READY=1"))
 
     async def _close_planes(self) -> None:
         """Close all servers, including those that never started."""

@@ -5,6 +5,7 @@ A shard that has no plan yet dials the addresses in the setting ``home``, and it
 Guarantees: both ends of an open link are, by number and cluster id, in the plan that the other end has applied; the
 only exception is the dialer that has no plan. So a deposed leader, a restored copy or a replaced shard reaches nobody
 who has taken its place. A node that is silent, has no leader or does not serve is left for another one of its shard.
+A shard that reports a feature level below OLDEST_SERVING_LEVEL is sent no request, and its links are refused.
 Leaves to the caller: calling ``tick`` ten times a second, and ``follow_plan`` after the plan has changed.
 """
 
@@ -25,6 +26,7 @@ from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.shards.link import GREETING, PING, REFUSAL, REPLACED, Greeting, Link
 from kvservice.shards.transport import Stream, Transport
 from kvservice.state_machine.shard_plan import HOME, ShardState
+from replication.feature_level import ADVICE_FOR_OLD_RELEASES, OLDEST_SERVING_LEVEL
 from replication.wiring import unconnected
 
 PING_TICKS: Final = 10
@@ -78,6 +80,8 @@ class Links:
         """Whether a link to a retired shard is still open."""
         self._probed: dict[int, int] = {}
         """The shards that are dialed even if they are retired, each with the tick at which that ends."""
+        self._too_old: dict[int, str] = {}
+        """Why a shard is not used, until it reports a higher level. Its link stays open for that report."""
         self._map.probe = self._probe
         self.is_running = False
         self.is_in_use: Callable[[Link], bool] = unconnected(lambda _link: False)
@@ -96,7 +100,7 @@ class Links:
 
     def to(self, number: int) -> Link | None:
         """Return the open link to another shard, or None."""
-        dialing = self._dialings.get(number)
+        dialing = None if number in self._too_old else self._dialings.get(number)
         return dialing.link if dialing is not None and dialing.link is not None and dialing.link.is_open else None
 
     @property
@@ -164,6 +168,23 @@ class Links:
                 dialing = self._dialings.setdefault(number, _Dialing(crc32(self._replica.config.name.encode())))
                 if dialing.link is None:
                     self._dial(number, dialing)
+
+    def level_reported(self, number: int, level: int) -> None:
+        """Take the feature level from a shard's report; the greeting of a link has none."""
+        if level >= OLDEST_SERVING_LEVEL:
+            if self._too_old.pop(number, None):
+                self._map.reached(number)
+            return
+        text = (
+            f"shard {number} is below feature level {OLDEST_SERVING_LEVEL}, which is too old for shard {self._number}. "
+            f"{ADVICE_FOR_OLD_RELEASES} without feature_level_max"
+        )
+        if number not in self._too_old:
+            self._too_old[number] = text
+            log.warning(Event.SHARD_UNREACHABLE, shard=number, address=self._dialings[number].address, text=text)
+            for link in [link for link in self.inbound if link.shard == number]:
+                link.close(text)
+        self._map.lost(number, text)
 
     def _probe(self, numbers: Collection[int]) -> None:
         self._probed |= dict.fromkeys(numbers, self._ticks + PROBE_TICKS)
@@ -248,6 +269,8 @@ class Links:
 
     def _dialed_ended(self, dialing: _Dialing, link: Link, reason: str) -> None:
         dialing.link = None
+        # The shard may come back upgraded, or be replaced by a cluster that has to register first.
+        self._too_old.pop(link.shard, None)
         if not dialing.preferred:
             dialing.pause_ticks = min(dialing.failures // 2, PAUSE_TICKS_MAX)
             dialing.failures += 1
@@ -308,6 +331,8 @@ class Links:
             return f"{name} belongs to shard {self._number}, the cluster {cluster_id}"
         if greeting.number == self._number:
             return f"{name} belongs to shard {self._number} too"
+        if greeting.number in self._too_old:
+            return self._too_old[greeting.number]
         if not (self.is_serving or self._waits_for_links()) or not self.is_in_own_plan:
             return f"{name} does not serve"
         return NOT_PREPARED if self._map.plan is None else ""

@@ -29,7 +29,6 @@ from kvservice.state_machine.shard_plan import Plan
 from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.shards import Parcel, ShardTable, pack_slots
 from replication.crash_points import no_crash
-from replication.feature_level import LEVEL_4
 
 if TYPE_CHECKING:
     from replication.node import Node
@@ -234,9 +233,7 @@ class Mover:
         self._known = target._replace(room_bytes=target.room_bytes - size_bytes) if target.has_slots else None
         self._crash_point("move-asked")
         give = [GIVE, b"%d" % target.number, b"%d" % plan.goal_version, b"%d" % (not target.has_slots)]
-        give.append(pack_slots(slots))
-        if self._replica.machine.tables.level >= LEVEL_4:
-            give.append(b" ".join(target.scripts))
+        give += [pack_slots(slots), b" ".join(target.scripts)]
         self._ask(self._table.number, target.number, [give], lambda _replies: self._step())
 
     # -- after GIVE ---------------------------------------------------------------------------------------------------

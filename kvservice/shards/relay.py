@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvservice.commands.internal.request_ids import has_age, without_owner
+from kvservice.commands.internal.request_ids import has_age
 from kvservice.commands.internal.transactions import WATCH
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.internal_client import OnReplies
@@ -49,7 +49,7 @@ from kvservice.shards.relay_messages import Action, Control, Messages, Request
 from kvservice.shards.relayed import Relayed, RelayedSession, watch_of
 from kvservice.state_machine.slot_check import slot_of_command
 from kvservice.state_machine.tables.watched_keys import WatchTable
-from replication.feature_level import LEVEL_5, LEVEL_8
+from replication.feature_level import LEVEL_8
 
 RESENT: Final = (Moved, Loading, ShuttingDown, ShardUnreachable, EarlierCommandFailed)
 """The refusals after which another attempt may succeed. NoLeader is not one: the owner has waited already."""
@@ -274,8 +274,6 @@ class Relay:
         self._sent[link][request.number] = _Sent(sender.session, commands, answered)
         if sender.blocks:
             sender.control = partial(self._control, link, request.number)
-        if report is None or report.level < LEVEL_5:
-            request.commands[:] = [[*without_owner(args)] for args in request.commands]
         messages.send(link, messages.REQUEST, messages.encode(request))
 
     def _request_of(self, sender: Round, commands: Sequence[Routed]) -> Request:

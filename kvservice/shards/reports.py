@@ -112,6 +112,7 @@ class Reports:
             raise ValueError("the report does not come from the shard that this node connected to")
         link.useless_ticks = None if is_serving and report.leader else link.useless_ticks or 0
         self._map.reported(report)
+        self._links.level_reported(report.number, report.level)
 
     def _claimed(self, link: Link, payload: bytes) -> None:
         claims = _decode_claims(payload)

@@ -58,10 +58,6 @@ class Server(Protocol):
         """Whether a process would accept a connection."""
 
     @property
-    def restores(self) -> int:
-        """How many snapshots the host's processes have loaded."""
-
-    @property
     def cluster_level(self) -> int:
         """The cluster feature level that the host's process has applied; 0 if the host is down."""
 

@@ -19,7 +19,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvservice.commands.internal.clocks import is_set_back
-from kvservice.errors import NewerVersionNeeded, NotAppliedError, OutcomeUnknownError, ScriptStopped, TransactionAborted
+from kvservice.errors import NotAppliedError, OutcomeUnknownError, ScriptStopped, TransactionAborted
 from kvservice.protocol.reply import OK, ErrorReply, NullArray, Reply
 from kvservice.simulation import field_models
 from kvservice.simulation.answers import answer_of
@@ -34,7 +34,6 @@ from kvservice.simulation.scripters import COMMANDS, arguments_for
 from kvservice.simulation.timeline import Timeline
 from kvservice.state_machine.machine import Machine
 from kvservice.structures import ExpiringHash
-from replication.feature_level import LEVEL_3
 
 if TYPE_CHECKING:
     from replication.core.messages import Entry
@@ -279,11 +278,6 @@ class FieldClient(Client):
         self._seen: Answer = None
 
     @property
-    def _has_commands(self) -> bool:
-        """Whether the cluster's feature level is known to allow expiring fields."""
-        return self._server is not None and self._server.cluster_level >= LEVEL_3
-
-    @property
     def _since_us(self) -> int:
         """When the oldest open call was sent. With a lease or one node, a read runs at an earlier write's time."""
         unanswered = (call.since_us for _kind, call, _guard in self._expected if call is not None)
@@ -302,7 +296,7 @@ class FieldClient(Client):
         if hashes.spent:
             spent, hashes.spent = hashes.spent, []
             return self._expect([[b"DEL", *spent]], Expected(""))
-        if self._has_commands and self._random.random() < 0.15:
+        if self._random.random() < 0.15:
             self._watched = record = hashes.choose(self._random)
             watch = self._expect([[b"WATCH", record.key]], Expected("watch"))
             return watch + self._expect([[b"HGETALL", record.key]], Expected("seen"))
@@ -312,14 +306,11 @@ class FieldClient(Client):
         return self._operation() if self._watched is None else []
 
     def _last_read(self, record: Record) -> Plan:
-        commands = _whole(record.key) if self._has_commands else [[b"HGETALL", record.key]]
-        call = self.hashes.call(record, commands, self._since_us, is_last=True)
-        return self._transaction(call) if self._has_commands else self._expect(commands, Expected("single", call))
+        return self._transaction(self.hashes.call(record, _whole(record.key), self._since_us, is_last=True))
 
     def _operation(self) -> Plan:
         record, draw = self.hashes.choose(self._random), self._random.random()
-        # Below the feature level a script skips the new commands, so an unknown outcome could be a part of it.
-        if draw < 0.6 or (draw >= 0.8 and not self._has_commands):
+        if draw < 0.6:
             call = self._call(record, 1)
             return self._expect(call.commands, Expected("single", call))
         call = self._call(record, 3)
@@ -361,9 +352,6 @@ class FieldClient(Client):
             self.hashes.lost(self.name, call)
         elif isinstance(reply, NullArray) or (isinstance(reply, ErrorReply) and _is_refusal(reply)):
             self.hashes.answered(self.name, call, [])
-            if call.is_last and isinstance(reply, ErrorReply) and isinstance(reply.cause, NewerVersionNeeded):
-                # The cluster is still at the feature level that has no hashes at all.
-                self.hashes.check(call.record)
         else:
             replies = [reply] if kind == "single" else reply
             if not isinstance(replies, list):

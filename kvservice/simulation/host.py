@@ -28,7 +28,7 @@ from persistence.data_dir import DataDir
 from persistence.errors import Damaged, StorageError
 from replication.core.membership import Configuration
 from replication.core.settings import Settings
-from replication.feature_level import LEVEL_7, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_SERVING_LEVEL
 
 
 class Killed(BaseException):
@@ -100,8 +100,6 @@ class Host(Generic[P]):
         self.durable = DurableLog()
         self.process: P | None = None
         self.incarnation = 0
-        self.restores = 0
-        """How many snapshots the host's processes have loaded."""
         self.feature_level = 0
         """The highest feature level that the installed version supports; 0 before the first start."""
         self.more_databases = 0
@@ -192,7 +190,7 @@ class Host(Generic[P]):
         self.incarnation += 1
         # In upgrade runs, the initial members start with an older version and get the current one on restart.
         is_first = self.name in self.world.founders and self.incarnation == 1
-        self.feature_level = self.world.first_level if is_first else NEWEST_LEVEL
+        self.feature_level = max(self.world.first_level, OLDEST_SERVING_LEVEL) if is_first else NEWEST_LEVEL
         self.is_paused = False
         self.read_modes.append(self._next_read_mode())
         self.world.trace("%s starts, incarnation %d, %s", self.name, self.incarnation, self.read_modes[-1])
@@ -205,9 +203,8 @@ class Host(Generic[P]):
         if self.world.clock.now_us < self._promised_until_us:
             # A node has to stay down for an election timeout before it changes from lease to another mode.
             modes = ("lease",)
-        known = [mode for mode in modes if mode != "follower-lease" or self.feature_level >= LEVEL_7]
-        if wanted and known:
-            return self.random.choice(known)
+        if wanted:
+            return self.random.choice(modes)
         return "lease" if self.world.settings.leader_lease else "linearizable"
 
     def start_later(self, delay_us: int) -> None:

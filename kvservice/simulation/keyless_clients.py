@@ -20,7 +20,6 @@ from kvservice.simulation.clients import Client, Plan
 from kvservice.simulation.ledger import OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.shard_clients import TAGS
-from replication.feature_level import LEVEL_4
 
 PATTERN: Final = b"*listed"
 SCRIPTS_MAX: Final = 300
@@ -65,9 +64,7 @@ class KeylessClient(Client):
     def _script(self) -> Conversation:
         self._value_counter += 1
         source, key = b"return %d" % (self._value_counter % SCRIPTS_MAX), self._random.choice(TAGS)
-        # Before that level, only the first parcel for a shard carries scripts.
-        is_moved_along = all(server.cluster_level >= LEVEL_4 for server in self._servers())
-        if isinstance((yield [b"EVAL", source, b"1", key]), int) and is_moved_along:
+        if isinstance((yield [b"EVAL", source, b"1", key]), int):
             for _ in range(4):
                 reply = yield [b"EVALSHA", sha1(source, usedforsecurity=False).hexdigest().encode(), b"1", key]
                 is_missing = isinstance(reply, ErrorReply) and isinstance(reply.cause, ScriptMissing)

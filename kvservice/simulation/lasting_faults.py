@@ -22,7 +22,6 @@ from kvservice.simulation.network import Weather
 from kvservice.simulation.process import NodeHost, Process
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.waiting_clients import WaitingClients
-from replication.feature_level import LEVEL_3, LEVEL_6
 
 SHARED_FAULTS: Final = ("slow disks", "long round trips", "low bandwidth")
 """These affect all nodes, and can be combined with each other and with one of NODE_FAULTS."""
@@ -64,14 +63,14 @@ class LastingFaults:
         self._unanswered_since_us: list[int] = []
         self._end_us = 0
         self._waiting: WaitingClients | None = None
-        self._keeps_jobs = leader.cluster_level >= LEVEL_6
+        self._keeps_jobs = True
 
     def run(self, faults: tuple[str, ...]) -> None:
         """Inject the faults, and check the rules for a while. Raises RuleBroken."""
         world = self._world
         world.trace("-- lasting faults: %s", ", ".join(faults))
         self._slow_down(faults)
-        if self._leader.cluster_level >= LEVEL_3 and world.conditions.cut_off_ms != 0:
+        if world.conditions.cut_off_ms != 0:
             self._waiting = WaitingClients(world.members(), self._clock, world.random, world.ledger)
         self._write_for(WARM_UP_US)
         length_us = LENGTH_US + (self._write_large_entry() if "low bandwidth" in faults else 0)

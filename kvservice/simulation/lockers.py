@@ -29,7 +29,6 @@ from kvservice.simulation.queues import IMPATIENT_SHARE, PATIENCE_US, settle
 from kvservice.simulation.rules import RuleBroken
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.leases import LeaseTable
-from replication.feature_level import LEVEL_5
 
 NAMES: Final = (b"lock 1", b"lock 2")
 TTL_MS: Final = (1_000, 4_000)
@@ -90,17 +89,15 @@ class Locker(Client):
 
     def _command(self) -> list[bytes]:
         random = self._random
-        has_owners = self._server is not None and self._server.cluster_level >= LEVEL_5
         if not self._lease:
-            owner = [self.name.encode()] if has_owners else []
-            return [leases.GRANT, b"%d" % random.randrange(*TTL_MS), *owner]
+            return [leases.GRANT, b"%d" % random.randrange(*TTL_MS), self.name.encode()]
         lease, name, (held, token) = b"%d" % self._lease, random.choice(NAMES), self._last
         kind = random.random()
         if kind < 0.3 and token:
             text = b"%d" % token
             return [GROWING, b"1", HELD, held, text, b"1", b"3", b"GETSET", self.tag + b"by " + held, text]
         if kind < 0.55:
-            return [leases.BORROW if has_owners and kind > 0.54 else leases.KEEP, lease]
+            return [leases.BORROW if kind > 0.54 else leases.KEEP, lease]
         if kind < 0.65:
             return [leases.SET, lease, self.tag + b"{c}%d" % random.randrange(8), self.name.encode()]
         if kind < 0.75 and token:

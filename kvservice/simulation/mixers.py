@@ -36,7 +36,6 @@ from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.scripters import COMMANDS, arguments_for
 from kvservice.state_machine.tables.request_ids import prefix_for
-from replication.feature_level import LEVEL_3, LEVEL_4
 
 Commands = list[list[bytes]]
 Conversation = Generator[Commands, list[Reply], None]
@@ -184,7 +183,7 @@ class Mixer(Client):
                 [[b"EVAL", COMMANDS, b"0", *arguments_for(filling)]],
                 [[b"EVAL", COMMANDS, b"0", *arguments_for([[b"SET", self._account(), value]])]],
             ]
-        if self.meets_other_settings and self._has_level(LEVEL_4):
+        if self.meets_other_settings:
             one, other = (b"%d" % self._random.randint(1, 4) for _ in range(2))
             choices += [
                 [[b"SET", b"wandering", value], [b"MOVE", b"wandering", one]],
@@ -225,15 +224,11 @@ class Mixer(Client):
         choices = [self._watch, self._watch, self._own_writes]
         if self._is_trusted:
             choices += [self._version, self._lease]
-        if self._is_trusted and self.meets_other_settings and self._has_level(LEVEL_3):
+        if self._is_trusted and self.meets_other_settings:
             choices += [self._retry, self._retry, self._retry_set]
-        if self.has_ballast and self._has_level(LEVEL_3):
+        if self.has_ballast:
             choices += [self._persist] * 2
         return self._random.choice(choices)()
-
-    def _has_level(self, level: int) -> bool:
-        """Return whether the cluster has the corrections of a feature level. Those of 3 include a second WATCH."""
-        return self._server is not None and self._server.cluster_level >= level
 
     def _receive(self, reply: Reply) -> None:
         self._received.append(reply)
@@ -259,7 +254,7 @@ class Mixer(Client):
             return
         if self.is_slow:
             self._silent_until_us = self._clock.now_us + self._random.randrange(*SILENCE_US)
-        more = [[b"WATCH", b"other"]] if self._has_level(LEVEL_3) and self._random.random() < 0.7 else []
+        more = [[b"WATCH", b"other"]] if self._random.random() < 0.7 else []
         *_, done = yield [*more, [b"MULTI"], [b"GETSET", key, self._new_value()], [b"EXEC"]]
         if isinstance(done, list):
             self._expect("watched keys are unchanged", done, [seen])

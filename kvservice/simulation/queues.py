@@ -1,9 +1,8 @@
 """Simulated clients that use a list as a queue, with RPUSH and BLPOP.
 
 No acknowledged element may be lost, unless the very pop that took it has an unknown outcome: its reply says so, or the
-node closed the connection, or its client left and the node ended before it could put the element back. Below feature
-level 6, so does a snapshot that the node has loaded. Each BLPOP names a second key of its own, which is always empty
-and identifies the pop when a node runs it.
+node closed the connection, or its client left and the node ended before it could put the element back. Each BLPOP
+names a second key of its own, which is always empty and identifies the pop when a node runs it.
 
 Takers also check that no element is delivered twice. Workers use a second list, under all faults. A node that is
 partitioned while it delivers an element cannot know that the cluster has given the element to another client, so
@@ -34,7 +33,6 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.structures import List
-from replication.feature_level import LEVEL_6
 
 KEY: Final = b"queue"
 JOBS: Final = b"jobs"
@@ -101,8 +99,6 @@ class Popper(Client):
     queue: Queue
     timeouts: tuple[bytes, ...]
     _pop_name = b""
-    _restores: int | None = None
-    """How many snapshots the node had loaded when the pop was sent; None if the log keeps its reply."""
 
     def _plan(self) -> Plan:
         if self.is_closing or self._server is None:
@@ -113,7 +109,6 @@ class Popper(Client):
             patience_us = self._random.choice((PATIENCE_US, PATIENCE_US // 100))
             self._clock.after(self._random.randrange(patience_us), self._timed_out, number)
         self._pop_name = b"{%b}%b.%d" % (self.queue.key, self.name.encode(), number)
-        self._restores = self._server.restores if self._server.cluster_level < LEVEL_6 else None
         return [(None, [b"BLPOP", self.queue.key, self._pop_name, self._random.choice(self.timeouts)])]
 
     def on_replies_sent(self, session: ClientSession, replies: list[Reply]) -> None:
@@ -136,13 +131,10 @@ class Popper(Client):
         return session.is_closed
 
     def _give_up(self) -> None:
-        session, server, restores = self._session, self._server, self._restores
+        session, server = self._session, self._server
         if self._is_waiting and session is not None and server is not None:
             is_unknown, incarnation = self._is_unknown_when_left(session), session.incarnation
-            self.queue.excuses.setdefault(
-                self._pop_name,
-                lambda: is_unknown or server.has_ended(incarnation) or restores not in (None, server.restores),
-            )
+            self.queue.excuses.setdefault(self._pop_name, lambda: is_unknown or server.has_ended(incarnation))
         super()._give_up()
 
 

@@ -26,7 +26,6 @@ from kvservice.simulation.mixers import BALLAST_BYTES
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.scripters import COMMANDS, Scripter
 from kvservice.state_machine.tables.request_ids import prefix_for
-from replication.feature_level import LEVEL_5
 
 TAGS: Final = (b"{a}", b"{b}", b"{c}", b"{d}", b"{e}")
 """The unchecked commands of the basic client use {c} and {d}."""
@@ -105,9 +104,8 @@ class Repeater(Client):
         count = self._counts[tag]
         value = self._random.randint(1, count) if count and draw < 0.6 else count + 1
         self._increment = tag, value
-        # Some attempts lack the user's prefix, like those that a node sends before it learns of an upgrade.
-        has_owner = 0.4 < draw < 0.9 and self._server is not None and self._server.cluster_level >= LEVEL_5
-        request_id = (prefix_for(name) if has_owner else b"") + b"%b%b %d" % (tag, name, value)
+        # Some attempts lack the user's prefix, like the ids that a cluster may still hold from before they had owners.
+        request_id = (prefix_for(name) if 0.4 < draw < 0.9 else b"") + b"%b%b %d" % (tag, name, value)
         return [(None, [GROWING, request_id, b"INCR", tag + b"counter"])]
 
     def _take(self, asked: OpenOperation | None, reply: Reply) -> bool:

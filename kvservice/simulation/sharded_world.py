@@ -52,7 +52,7 @@ from kvservice.state_machine import parcels
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX, Plan
 from replication.crash_points import MOVE_CRASH_POINTS
-from replication.feature_level import LEVEL_3, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_SERVING_LEVEL
 
 PEER_PORT: Final = 7401
 SKEW_MS: Final = 400
@@ -199,7 +199,7 @@ class ShardedWorld(Shard):
         if self._is_chosen_by_seed:
             conditions = with_options_by_seed(with_workloads_by_seed(conditions, seed), seed)
             conditions = with_read_mode_by_seed(conditions, seed)
-            first_level = LEVEL_3 if seed % UPGRADES_EVERY == 1 else None
+            first_level = OLDEST_SERVING_LEVEL if seed % UPGRADES_EVERY == 1 else None
             # The checks of these workloads would take an evicted key for a lost one.
             needs_all_keys = conditions.field_clients or conditions.swappers or conditions.stream_workers
             evicts = seed % 5 == 3 and not needs_all_keys

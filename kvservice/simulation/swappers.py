@@ -92,7 +92,6 @@ class Swapper(Client):
         return self._random.choice(([b"DELEX", LOCK, *self._comparison(token)], [b"DELIFEQ", LOCK, token]))
 
     def _take(self, asked: OpenOperation | None, reply: Reply) -> bool:
-        # Below feature level 3 the commands are refused, which changes nothing.
         if self._check is not None and not isinstance(reply, ErrorReply):
             self._check(reply)
         return super()._take(asked, reply)

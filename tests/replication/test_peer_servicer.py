@@ -12,6 +12,7 @@ from redan.raft.v1 import raft_pb2
 from replication import peer_servicer
 from replication.core.membership import Configuration
 from replication.core.messages import Heartbeat
+from replication.feature_level import NEWEST_LEVEL
 from replication.peer_link import EXCHANGE, LinkBroken
 from replication.peer_server import PeerServer
 from replication.peer_servicer import ForwardStream
@@ -170,7 +171,9 @@ async def test_removed_peer_receives_messages_only_until_end_of_event_loop_itera
 
 
 def hello(receiver: str = "n2", sender: str = "n9") -> bytes:
-    greeting = raft_pb2.Greeting(cluster_id="c1", sender=sender, receiver=receiver, feature_level=1, incarnation=1)
+    greeting = raft_pb2.Greeting(
+        cluster_id="c1", sender=sender, receiver=receiver, feature_level=NEWEST_LEVEL, incarnation=1
+    )
     return raft_pb2.ExchangeRequest(greeting=greeting).SerializeToString()
 
 
@@ -352,7 +355,9 @@ async def test_peer_port_rejects_malformed_request_to_identify_node_or_join_clus
 async def test_malformed_forwarded_request_ends_its_stream(tmp_path: Path) -> None:
     async with PeerNode("n2", tmp_path / "2") as n2, grpc.aio.insecure_channel(n2.address) as channel:
         call: grpc.aio.StreamStreamCall[bytes, bytes] = channel.stream_stream(FORWARD)()
-        greeting = raft_pb2.Greeting(cluster_id="c1", sender="n9", receiver="n2", incarnation=1)
+        greeting = raft_pb2.Greeting(
+            cluster_id="c1", sender="n9", receiver="n2", feature_level=NEWEST_LEVEL, incarnation=1
+        )
         await call.write(raft_pb2.ForwardRequest(greeting=greeting).SerializeToString())
         await call.read()
         await call.write(b"\xff\xff")

@@ -9,16 +9,14 @@ from kvservice.simulation.cachers import Cacher
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.report import simulate
 from kvservice.simulation.world import World
-from tests.harness.sizes import first_in_ci
 from tests.simulation.runs import run_until
 
 CACHING = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, cachers=4)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first_level", first_in_ci([None, 2]))
-def test_client_side_cache_of_script_reads_is_invalidated_under_faults(first_level):
-    world = World(1, CACHING._replace(first_level=first_level))
+def test_client_side_cache_of_script_reads_is_invalidated_under_faults():
+    world = World(1, CACHING)
     run_until(
         world, 20, lambda: sum(client.invalidations for client in world.clients if isinstance(client, Cacher)) > 20
     )

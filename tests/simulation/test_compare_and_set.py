@@ -10,16 +10,14 @@ from kvservice.simulation.report import simulate
 from kvservice.simulation.swappers import RULE, Swapper
 from kvservice.simulation.world import World
 from replication.feature_level import NEWEST_LEVEL
-from tests.harness.sizes import first_in_ci
 from tests.simulation.runs import run_until
 
 SWAPPING = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, swappers=4)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first_level", first_in_ci([NEWEST_LEVEL, 2]))
-def test_compare_and_set_lock_has_one_holder_at_a_time_under_faults(first_level: int) -> None:
-    world = World(1, SWAPPING._replace(first_level=first_level, fault_seconds=30))
+def test_compare_and_set_lock_has_one_holder_at_a_time_under_faults() -> None:
+    world = World(1, SWAPPING._replace(first_level=NEWEST_LEVEL, fault_seconds=30))
     known = next(client.known for client in world.clients if isinstance(client, Swapper))
     run_until(world, 1, lambda: known.handovers > 5 and known.count > 0)
 

@@ -26,7 +26,6 @@ RUNS = {
     "leases": FIELDS._replace(faults=("partition", "slow link"), lease=True),
     "notifications": FIELDS._replace(watchers=2),
     "entries that pause": FIELDS._replace(entry_pause_us=15_000),
-    "an upgrade": FIELDS._replace(faults=("kill", "transfer"), first_level=2),
 }
 
 
@@ -38,13 +37,6 @@ def test_hash_field_expiry_is_linearizable_under_simulated_faults(name, monkeypa
     hashes = hashes_of(world.clients)
     run_until(world, 15, lambda: hashes.checked > 100)
     assert hashes.undecided == 0
-
-
-def test_hash_field_expiry_simulation_uses_no_hashes_in_cluster_with_older_nodes():
-    world = World(2, FIELDS._replace(faults=("transfer",), pause_us=2_000_000, first_level=1))
-    world.run(15.0)
-    assert {host.cluster_level for host in world.hosts.values()} == {1}
-    assert hashes_of(world.clients).records == {}
 
 
 @pytest.mark.tools

@@ -7,12 +7,10 @@ from typing import get_args
 
 import pytest
 
-from kvservice.dispatch.local_reads import LocalReads
 from kvservice.settings.config import ReadMode
 from kvservice.simulation.report import simulate
 from kvservice.simulation.sharded_world import ShardedWorld
 from kvservice.simulation.world import World
-from replication.feature_level import LEVEL_6
 from replication.follower_lease_node import FollowerLeaseNode
 from tests.simulation.planted_bugs import HOLDING
 from tests.simulation.planted_in_shards import MOVING
@@ -21,7 +19,6 @@ from tests.simulation.runs import run_until
 pytestmark = pytest.mark.slow
 
 CALM = HOLDING._replace(fault_mean_us=2_000_000, pause_us=150_000, readers=6)
-UPGRADED = CALM._replace(faults=("kill", "transfer"), first_level=LEVEL_6, fault_seconds=30, pause_us=500_000)
 
 
 @pytest.mark.parametrize(("seed", "fronts"), [(0, False), (1, True), (2, True)])
@@ -58,18 +55,6 @@ def test_reads_are_local_while_simulated_slots_move() -> None:
     with closing(ShardedWorld(0, conditions)) as world:
         run_until(world, 1, lambda: world.shard_rules.moves > 0)
     assert world.counts["local reads"] > 0
-
-
-def test_simulated_upgrade_uses_read_leases_only_once_every_member_knows_them(monkeypatch: pytest.MonkeyPatch) -> None:
-    # In some seeds no read is local after the upgrade, and any change of the product changes which they are.
-    for seed in range(10):
-        report = simulate(seed, 1.0, UPGRADED)
-        assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
-        if report.local_reads:
-            break
-    assert report.local_reads > 0
-    monkeypatch.setattr(LocalReads, "_should_hold_lease", lambda _reads: True)
-    assert simulate(seed, 1.0, UPGRADED).failure.reason.startswith("nobody gets what it cannot read")
 
 
 @pytest.mark.nightly

@@ -10,15 +10,13 @@ from kvservice.simulation.report import simulate
 from kvservice.simulation.stream_jobs import DELIVERY, ONE_ENTRY, Worker
 from kvservice.simulation.world import World
 from kvservice.structures.idempotence import Idempotence
-from tests.harness.sizes import first_in_ci
 from tests.simulation.runs import run_until
 
 JOBS = Conditions(3, ("transfer", "kill", "partition", "snapshot"), 700_000, 100_000, stream_workers=3)
 
 
-@pytest.mark.parametrize("first_level", first_in_ci([None, 2]))
-def test_stream_job_is_added_once_and_finished_once_under_simulated_faults(first_level: int | None) -> None:
-    world = World(2, JOBS._replace(first_level=first_level))
+def test_stream_job_is_added_once_and_finished_once_under_simulated_faults() -> None:
+    world = World(2, JOBS)
     jobs = next(client.jobs for client in world.clients if isinstance(client, Worker))
     run_until(world, 30, lambda: min(jobs.retries, jobs.claims, len(jobs.finished)) > 0)
 
