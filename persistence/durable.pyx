@@ -1,4 +1,4 @@
-"""The compiled version of persistence/write_slot: a thread that writes and syncs without the GIL.
+"""The write slot of the real disk (persistence/write_slot): a thread that writes and syncs without the GIL.
 
 It is an ordinary Python thread that stays inside ``serve``, and takes the GIL only to return a job or to stop.
 """

@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""The compiled version of persistence/framing. For the layout see persistence/record.
+"""Collects queued appends into one frame, and encodes it. For the layout see persistence/record.
 
-Guarantees: the same results as the Python functions. A number that does not fit its field raises OverflowError.
+Guarantees: an append is never split across frames. A number that does not fit its field raises OverflowError.
 """
 
 from cpython.bytes cimport PyBytes_FromStringAndSize
@@ -26,7 +26,7 @@ cdef inline char* put(char* at, uint64_t value, int size) noexcept:
 
 
 def gather(batch, Py_ssize_t start, last_index, Py_ssize_t split_bytes):
-    """See ``framing.gather``."""
+    """Take appends from ``batch[start:]`` until they have ``split_bytes``."""
     cdef list parts = [], others = []
     cdef Py_ssize_t size = 0, count = 0, end = start, padding
     cdef uint8_t kind
@@ -54,7 +54,7 @@ def gather(batch, Py_ssize_t start, last_index, Py_ssize_t split_bytes):
 
 
 def encode_frame(key, parts, uint32_t previous_crc, uint64_t offset, uint64_t synced):
-    """See ``framing.encode_frame``."""
+    """Return the header, the payload and the checksum of a frame at ``offset``."""
     cdef char[24] fields
     cdef bytes payload = b"".join(parts)
     cdef uint32_t length = <object>len(payload)

@@ -24,12 +24,11 @@ from threading import Lock
 from time import perf_counter
 from typing import Literal, NamedTuple
 
-from persistence import framing
-from persistence.compiled import load
 from persistence.disk import Disk, write_zeros
 from persistence.errors import Damaged, DiskFailed
 from persistence.frame_index import STEP_BYTES, FrameIndex, FramePlace
-from persistence.framing import FRAME_SPLIT_BYTES, Append, Contents
+from persistence.framing import FRAME_SPLIT_BYTES, Append, Contents, encode_long_frame
+from persistence.framing_compiled import encode_frame, gather
 from persistence.record import (
     CONTROL_FRAME_BYTES,
     FRAME_HEADER_BYTES,
@@ -80,8 +79,6 @@ CONTROL_ROOM_BYTES = 3 * CONTROL_FRAME_BYTES
 """Space reserved after the last data frame, for a sync mark, a seal and the frame of a segment switch."""
 FRAME_ROOM_BYTES = FRAME_HEADER_BYTES + CONTROL_ROOM_BYTES
 """What must be free in a segment beside the payload of a frame."""
-
-_framing = load("persistence.framing_compiled") or framing
 
 
 class WalOptions(NamedTuple):
@@ -233,14 +230,14 @@ class LogWriter:
         """Write the records of a batch as one frame, or as several where they are large; waits for the disk."""
         done = 0
         while done < len(batch):
-            done, parts, size, contents = _framing.gather(batch, done, self.last_index, FRAME_SPLIT_BYTES)
+            done, parts, size, contents = gather(batch, done, self.last_index, FRAME_SPLIT_BYTES)
             if parts:
                 total = FRAME_HEADER_BYTES + size
                 assert total <= PAYLOAD_BYTES_MAX, "an append of 4 GiB: the caller bounds its batches"
                 if self.offset + total + CONTROL_ROOM_BYTES > self._capacity:
                     self._switch(total)
                 self._note_place()
-                header, buffers, crc = framing.encode_long_frame(self._key, parts, self._crc, self.offset, self.synced)
+                header, buffers, crc = encode_long_frame(self._key, parts, self._crc, self.offset, self.synced)
                 self._under_way = contents, size, crc
                 write = self._disk.pwritev_durable if self._always else self._disk.pwritev
                 started = perf_counter()
@@ -254,11 +251,11 @@ class LogWriter:
 
         Never blocks. Returns None if `write` is needed: the batch is empty or large, or needs the next segment.
         """
-        _, parts, size, contents = _framing.gather(batch, 0, self.last_index, FRAME_SPLIT_BYTES)
+        _, parts, size, contents = gather(batch, 0, self.last_index, FRAME_SPLIT_BYTES)
         if not 0 < size <= FRAME_AT_ONCE_BYTES_MAX or self.offset + size + FRAME_ROOM_BYTES > self._capacity:
             return None
         self._note_place()
-        header, payload, crc = _framing.encode_frame(self._key, parts, self._crc, self.offset, self.synced)
+        header, payload, crc = encode_frame(self._key, parts, self._crc, self.offset, self.synced)
         self._under_way = contents, size, crc
         return FrameWrite(self._handle, header, payload, self.offset, self._always)
 
@@ -333,7 +330,7 @@ class LogWriter:
 
     def _control_frame(self, kind: int) -> tuple[bytes, bytes, int]:
         parts = [encode_control(kind, self.last_index)]
-        return framing.encode_frame(self._key, parts, self._crc, self.offset, self.synced)
+        return encode_frame(self._key, parts, self._crc, self.offset, self.synced)
 
     def next_segment(self) -> tuple[int, int] | None:
         """Return sequence and capacity of the segment to prepare; None until the active one is a quarter full.

@@ -14,7 +14,7 @@ and rejecting a log that does not reach back to its snapshot. For replaced entri
 States: opened → started → closed, or → failed → closed. On a log that is opened but not started, `write_queued` does
 the work of the event loop and the writer thread synchronously. That is how the simulator drives the same code.
 
-Threads: `wal-writer` writes one frame at a time, without the GIL if the compiled module is available
+Threads: `wal-writer` writes one frame at a time, without the GIL on the real disk
 (persistence/write_slot). `wal-next` fills the next segment with zeros, drops full ones from the page cache and removes
 old ones. The writer waits for it only if three quarters of a segment fill up faster than the next one is zeroed (about
 0.02 s for 16 MiB).

@@ -1,7 +1,7 @@
 """Hands work to the log's writer thread: one frame or job at a time, with completion signalled through a pipe.
 
-This is the Python fallback of persistence/durable.pyx. The compiled version writes without the GIL, but supports only
-the real disk, so any other `Disk` uses this one.
+The real disk has the slot of persistence/durable.pyx, which writes without the GIL. The one here works through any
+other `Disk`, such as the simulator's.
 
 Guarantees: when ``take`` returns a result the work is complete; otherwise it raises. Buffers are kept until then.
 Leaves to the caller: a thread that calls ``serve``, and submitting nothing until the previous result is taken.
@@ -13,11 +13,10 @@ import os
 from collections.abc import Callable
 from queue import SimpleQueue
 from time import perf_counter
-from typing import Any
 
 from msgspec import Struct
 
-from persistence.compiled import load
+from persistence import durable
 from persistence.disk import Disk, RealDisk
 
 Job = Callable[[], object]
@@ -100,10 +99,7 @@ class WriteSlot:
         os.close(self._done_writer)
 
 
-def write_slot_for(disk: Disk) -> Any:
-    """Return the compiled slot, or the Python fallback if that is unavailable or the disk is not the real one."""
-    compiled = load("persistence.durable")
+def write_slot_for(disk: Disk) -> WriteSlot | durable.WriteSlot:
+    """Return a slot that writes to a disk."""
     # A subclass may override the writes, which the compiled slot would bypass.
-    if compiled is not None and type(disk) is RealDisk:
-        return compiled.WriteSlot(disk)
-    return WriteSlot(disk)
+    return durable.WriteSlot(disk) if type(disk) is RealDisk else WriteSlot(disk)

@@ -36,7 +36,7 @@ cdef inline Reader reader_of(bytes content) noexcept:
 
 
 def batch_parts(batch):
-    """See ``forward_wire.batch_parts``."""
+    """Return a batch as a part of a request. Its commands come second, and are not copied."""
     cdef uint8_t[FIELDS_BYTES_MAX] fields, head
     cdef bytes commands = <bytes?>batch.commands
     cdef uint8_t* at = put_number(fields, 1, batch.id)
@@ -54,7 +54,7 @@ def batch_parts(batch):
 
 
 def encode_response(response):
-    """See ``forward_wire.encode_response``."""
+    """Return the bytes of a ForwardResponse."""
     cdef uint8_t[FIELDS_BYTES_MAX] fields
     cdef uint8_t* at = put_number(fields, 5, response.commit_index)
     at = put_number(at, 6, response.confirmed_id)

@@ -29,7 +29,8 @@ from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentit
 from replication.peer_pump import Pump, pump_of
 from replication.peer_secret import Proof
 from replication.send_queue import SendQueue
-from replication.wire import StateDigest, encode_short
+from replication.wire import StateDigest
+from replication.wire_compiled import encode
 
 EXCHANGE: Final = "/redan.raft.v1.RaftService/Exchange"
 HELD_MESSAGES_MAX: Final = 16
@@ -128,7 +129,7 @@ class PeerLink:
     def send(self, messages: Sequence[Message]) -> None:
         """Send or queue messages; those that do not fit are dropped."""
         pump = self._pump
-        if pump is not None and (request := encode_short(messages, self._options.piece_bytes)) and pump.offer(request):
+        if pump is not None and (request := encode(messages, self._options.piece_bytes)) and pump.offer(request):
             self._queue.messages_sent += len(messages)
             self._bytes_sent += len(request)
             self._requests_sent += 1

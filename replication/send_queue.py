@@ -18,6 +18,7 @@ from io import BytesIO
 from math import inf
 from typing import Final
 
+from replication import wire_compiled
 from replication.core.messages import AppendEntries, AppendPiece, Message
 from replication.peer_channel import PeerOptions
 from replication.wire import (
@@ -28,7 +29,6 @@ from replication.wire import (
     WireError,
     decode_piece,
     decode_request,
-    decode_usual,
     encode_piece,
     encode_request,
     is_piece,
@@ -178,7 +178,7 @@ class RequestReader:
 
     def read(self, raw: bytes) -> Batch:
         """Return what a request delivers. Raise WireError. Hot path."""
-        if not self._pieces.tell() and (messages := decode_usual(raw)):
+        if not self._pieces.tell() and (messages := wire_compiled.decode(raw)):
             return Batch(messages, None)
         if is_piece(raw):
             return self._add(decode_piece(raw))

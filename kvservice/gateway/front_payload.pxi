@@ -1,5 +1,5 @@
 # Rewrites clients' commands into the form in which the log stores them. Included by front.pyx.
-# The Python fallbacks are ``encoded`` (commands/internal/transactions) and ``BlockedClients._send``.
+# The general path has the same in ``encoded`` (commands/internal/transactions) and ``BlockedClients._send``.
 
 cdef int put_writes(Buffer* out, const char* at, const char* end, const Bounds* bounds) except -1:
     """Append the writes among commands that ``cut`` accepts."""

@@ -13,17 +13,17 @@ import socket
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.defects import SessionFailedError
-from kvservice.gateway import gate
 from kvservice.gateway.cluster_connection import ClusterConnection
 from kvservice.gateway.connection import Connection
+from kvservice.gateway.gate import Gate
 from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.logins import Logins
 from kvservice.gateway.outbox import Outbox
-from kvservice.node.acl.certificate_users import await_all_users, await_user_of
+from kvservice.node.acl.certificate_users import await_user_of
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import Limits
 from kvservice.security.handshakes import Handshakes, secured
@@ -39,16 +39,6 @@ HANDSHAKES_MIN: Final = 8
 TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
 
 log = Log("gateway")
-
-
-class Refusal(asyncio.Protocol):
-    """The protocol for a connection over the client limit."""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the error and close."""
-        transport = cast(asyncio.Transport, transport)  # uvloop's transports do not inherit from this class
-        transport.write(TOO_MANY)
-        transport.close()
 
 
 class SentinelConnection(Connection):
@@ -70,13 +60,11 @@ class Listener:
         self._limits = Limits()
         self._logins = Logins()
         self._outbox = Outbox(loop.call_soon)
-        self._gate = gate.Gate(connections, self._limits, loop) if gate.is_built() else None
+        self._gate = Gate(connections, self._limits, loop)
         self._sockets: list[socket.socket] = []
         """The listening sockets without TLS."""
         self._unix_path: Path | None = None
         """The Unix socket file that this node created."""
-        self._servers: list[asyncio.Server] = []
-        """asyncio servers, used only without the compiled front."""
         self._handshakes: list[Handshakes] = []
         """One for each TLS port."""
         # Flush as soon as a log entry or ReadIndex round is answered, rather than at the end of the iteration.
@@ -91,17 +79,17 @@ class Listener:
         config = self._connections.config
         listeners = await bound("resp_addr", address)
         self.port = int(listeners[0].getsockname()[1])
-        await self._listen(listeners, Connection)
+        self._listen(listeners, Connection)
         if config.unixsocket is not None:
             unix = listening_at(config.unixsocket, int(config.unixsocketperm, 8), BACKLOG)
             self._unix_path = config.unixsocket
-            await self._listen([unix], Connection)
+            self._listen([unix], Connection)
         if config.resp_tls_addr is not None:
             self._listen_with_tls("resp_tls", await self._open("resp_tls", config.resp_tls_addr), Connection)
         if config.sentinel_addr is not None:
-            await self._listen(await self._open("sentinel", config.sentinel_addr), SentinelConnection)
+            self._listen(await self._open("sentinel", config.sentinel_addr), SentinelConnection)
         if config.cluster_addr is not None:
-            await self._listen(await self._open("cluster", config.cluster_addr), ClusterConnection)
+            self._listen(await self._open("cluster", config.cluster_addr), ClusterConnection)
         if config.cluster_tls_addr is not None:
             listeners = await self._open("cluster_tls", config.cluster_tls_addr)
             self._listen_with_tls("cluster_tls", listeners, ClusterConnection)
@@ -115,17 +103,12 @@ class Listener:
         log.info(Event.LISTENING, plane=plane, address=str(self.addresses[plane]))
         return listeners
 
-    async def _listen(self, listeners: list[socket.socket], kind: type[Connection]) -> None:
+    def _listen(self, listeners: list[socket.socket], kind: type[Connection]) -> None:
         for listener in listeners:
             listener.listen(BACKLOG)
             self._sockets.append(listener)
-            if self._gate is not None:
-                warn = partial(log.warning, Event.ACCEPT_FAILED)
-                accept_clients(listener, lambda connected, _address: self._serve(kind, connected), warn)
-                continue
-            is_unix = listener.family == socket.AF_UNIX
-            create = self._loop.create_unix_server if is_unix else self._loop.create_server
-            self._servers.append(await create(partial(self._accept, kind), sock=listener, backlog=BACKLOG))
+            warn = partial(log.warning, Event.ACCEPT_FAILED)
+            accept_clients(listener, lambda connected, _address: self._serve(kind, connected), warn)
 
     def _listen_with_tls(self, plane: str, listeners: list[socket.socket], kind: type[Connection]) -> None:
         def room() -> int:
@@ -142,13 +125,9 @@ class Listener:
 
     async def stop(self) -> None:
         """Stop accepting connections. Existing sessions stay open."""
-        for server in self._servers:
-            server.close()
-        if self._gate is not None:
-            for listener in self._sockets:
-                self._loop.remove_reader(listener)
-                listener.close()
-        self._servers.clear()
+        for listener in self._sockets:
+            self._loop.remove_reader(listener)
+            listener.close()
         self._sockets.clear()
         if self._unix_path is not None:
             self._unix_path.unlink(missing_ok=True)
@@ -193,22 +172,21 @@ class Listener:
 
     def _flush(self) -> None:
         self._outbox.flush()
-        if self._gate is not None:
-            self._gate.flush()
+        self._gate.flush()
 
     def _serve(self, kind: type[Connection], connected: socket.socket) -> None:
         """Hand a client to the compiled front, or refuse it if the client limit is reached."""
-        assert self._gate is not None
         try:
-            protocol = self._accept(kind)
-            if isinstance(protocol, Connection):
-                self._gate.connect(connected, protocol)
+            if len(self._sessions) < self._clients_max or self._logins.make_room():
+                connection = kind(self._connections, self._limits, self._loop, self._outbox, self._logins)
+                self._gate.connect(connected, connection)
                 return
         except Exception as error:
             # The front may have the descriptor already. It then notices the shutdown, and closes the socket itself.
             with suppress(OSError):
                 connected.shutdown(socket.SHUT_RDWR)
             raise SessionFailedError from error
+        self._connections.stats.rejected_connections += 1
         with suppress(OSError):
             connected.send(TOO_MANY)
         linger(self._loop, connected)
@@ -217,28 +195,15 @@ class Listener:
         tls = self._connections.this_node.client_tls
         assert tls is not None
         replica = self._connections.replica
-        if self._gate is None:
-            # asyncio starts the session right after the handshake, so there is no later moment to wait.
-            await await_all_users(replica.config, replica.catch_up, connected)
-            await self._loop.connect_accepted_socket(partial(self._accept, kind), connected, ssl=tls.context("resp"))
-            return
         wrapped = await secured(tls.context("resp"), connected)
         await await_user_of(replica.config, replica.this_node.permissions, replica.catch_up, wrapped)
         self._serve(kind, wrapped)
-
-    def _accept(self, kind: type[Connection]) -> asyncio.Protocol:
-        connections = self._connections
-        if len(self._sessions) >= self._clients_max and not self._logins.make_room():
-            connections.stats.rejected_connections += 1
-            return Refusal()
-        return kind(connections, self._limits, self._loop, self._outbox, self._logins)
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
         config = self._connections.config
         self._limits.bulk_bytes_max = config.value_bytes_max
         self._limits.query_buffer_bytes_max = config.query_buffer_bytes_max
-        if self._gate is not None:
-            self._gate.config_changed()
+        self._gate.config_changed()
         self._clients_max = clients_within_open_files(config.maxclients)
         if self._clients_max < config.maxclients:
             log.warning(Event.CLIENTS_LIMITED, maxclients=config.maxclients, allowed_by_open_files=self._clients_max)

@@ -36,7 +36,6 @@ from kvservice.commands.internal.request_ids import ONCE
 from kvservice.errors import CutOff, Loading, Moved, RedanError, RequestError, ShuttingDown
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
-from kvservice.grpc.changes import CHANGES_TOGETHER
 from kvservice.grpc.commands import check_database, check_key, check_range, succeeded, ttl_ms
 from kvservice.grpc.feeds import BYTES_WAITING_MAX, Draft, Feed, FeedResponse, Feeds, Scope, Watcher, add_to
 from kvservice.grpc.session import ApiSession
@@ -55,6 +54,8 @@ SECONDS_PER_WATCHER: Final = 0.0001
 READ_BYTES: Final = BYTES_WAITING_MAX // 2
 READ_ITERATIONS_MAX: Final = 100
 """A client that is catching up yields to the next after READ_BYTES, or after this many event-loop iterations."""
+CHANGES_TOGETHER: Final = 2000
+"""The number of changes that can be looked up and encoded in about 1 ms."""
 SHARED_BYTES_MAX: Final = 32 * 1024 * 1024
 """The size of the cache of responses built from the history, which other clients that catch up can reuse."""
 RENEWED_SECONDS: Final = 600.0

@@ -30,8 +30,9 @@ from kvservice.grpc.decoded_memory import FIELD_BYTES, DecodedMemory
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.keyspace.slots import SLOTS
+from kvservice.protocol.bulk_strings import leading_commands
 from kvservice.protocol.encoding import encode_commands
-from kvservice.protocol.payload import PIECE_BYTES, leading_commands
+from kvservice.protocol.payload import PIECE_BYTES
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import NAME_OF, QUOTED_BYTES_MAX, Args, CommandSpec
 from kvservice.rdb.file import CBOR_DOCUMENT, TEXT_DOCUMENT

@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 
 from kvservice.migration.buffer import Buffer, line_at
 from kvservice.migration.errors import MigrationError, TruncatedError
+from kvservice.protocol.bulk_strings import leading_commands
 from kvservice.protocol.encoding import encode_commands
-from kvservice.protocol.payload import leading_commands
 from kvservice.rdb.strings import BadPayload, CutShort
 
 IGNORED: Final = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH"})

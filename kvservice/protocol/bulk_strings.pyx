@@ -1,8 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Compiled RESP for arrays of strings, ten times as fast as Python. Encoding dominates a long LRANGE or XRANGE.
 
-The Python fallbacks are in encoding.py, parser.py (``one_command``), payload.py (``leading_commands``), reply_size.py
-(``measured``) and reply_codec.py (``is_native``).
+Leaves to the caller: any other reply or input, which protocol/encoding and protocol/parser handle.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -19,12 +18,12 @@ cdef extern from "Python.h":
 
 
 cdef int DEPTH_MAX = 8
-"""More deeply nested lists are left to the Python fallback."""
+"""More deeply nested lists are left to the caller."""
 
 cdef int DIGITS_MAX = 9
 """Of a length that is read, so that it cannot overflow."""
 
-# As in reply_size.py.
+# reply_size.py explains HEAD_BYTES and SHARED_BYTES_MIN, and has the same values.
 cdef enum:
     HEAD_BYTES = 12
     SCALAR_BYTES = 16
@@ -139,7 +138,7 @@ def measured(reply, set seen=None):
 
 
 def encoded(texts, bytes null):
-    """Encode strings, integers and nested arrays, writing ``null`` for None. Return None to leave them to Python."""
+    """Encode strings, integers and nested arrays, writing ``null`` for None. Return None to leave them to the caller."""
     cdef Py_ssize_t size = bytes_of(texts, PyBytes_GET_SIZE(null), 0)
     if size < 0:
         return None

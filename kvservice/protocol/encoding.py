@@ -17,6 +17,7 @@ from typing import Final, cast
 
 import hiredis
 
+from kvservice.protocol import bulk_strings
 from kvservice.protocol.long_reply import EncodedPart, LongReply, PackedPieces, Unrolled
 from kvservice.protocol.payload import groups_of
 from kvservice.protocol.reply import (
@@ -37,10 +38,7 @@ from kvservice.protocol.reply import (
     Status,
     Verbatim,
 )
-from persistence.compiled import load
 
-compiled: Final = load("kvservice.protocol.bulk_strings")
-"""The compiled encoder for arrays of strings, or None if it is not built."""
 _MANY: Final = 8
 
 _TABLE_LENGTH: Final = 1025
@@ -79,8 +77,8 @@ def encode_resp3(replies: Sequence[Reply]) -> bytes:
 
 def _encoded(replies: Sequence[Reply], protocol: int, null: bytes) -> bytes:
     # ``_encode_into`` hands longer lists to the compiled encoder itself.
-    if compiled is not None and type(replies) is list and len(replies) < _MANY:
-        whole: bytes | None = compiled.encoded(replies, null)
+    if type(replies) is list and len(replies) < _MANY:
+        whole = bulk_strings.encoded(replies, null)
         if whole is not None:
             return whole
     out: list[bytes] = []
@@ -91,8 +89,8 @@ def _encoded(replies: Sequence[Reply], protocol: int, null: bytes) -> bytes:
 def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null: bytes) -> None:
     """Append the encoding of each reply. Hot path: 150 ns for a 64-byte string, 70 ns for OK (pipeline of 64)."""
     append = out.append
-    if compiled is not None and isinstance(replies, list) and len(replies) >= _MANY:
-        texts = compiled.encoded(replies, null)
+    if isinstance(replies, list) and len(replies) >= _MANY:
+        texts = bulk_strings.encoded(replies, null)
         if texts is not None:
             append(texts)
             return
@@ -118,7 +116,7 @@ def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null
             append(b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))
         elif type(reply) is Encoded or type(reply) is EncodedPart:
             append(reply)
-        elif type(reply) is MapReply and len(reply) == 2 and (texts := compiled and compiled.encoded([*reply], null)):
+        elif type(reply) is MapReply and len(reply) == 2 and (texts := bulk_strings.encoded([*reply], null)):
             # XREAD and XREADGROUP of one stream.
             append(b"%1\r\n" if protocol == 3 else b"*1\r\n*2\r\n")
             append(texts)
@@ -226,15 +224,15 @@ def encode_commands(commands: Iterable[Sequence[bytes]]) -> bytes:
 
     Raises TypeError when an argument is not bytes.
     """
-    if compiled is not None and type(commands) is list:
-        whole: bytes | None = compiled.encoded_commands(commands)
+    if type(commands) is list:
+        whole = bulk_strings.encoded_commands(commands)
         if whole is not None:
             return whole
     out: list[bytes | memoryview] = []
     append = out.append
     for args in commands:
         count = len(args)
-        if count >= _TABLE_LENGTH and compiled is not None and (texts := compiled.encoded_commands([list(args)])):
+        if count >= _TABLE_LENGTH and (texts := bulk_strings.encoded_commands([list(args)])):
             out += b"\r\n", memoryview(texts)[:-2]
             continue
         append(_NEXT_MULTIBULK_HEADS[count] if count < _TABLE_LENGTH else b"\r\n*%d" % count)
@@ -254,7 +252,7 @@ def decode_commands(payload: bytes) -> list[list[bytes]]:
 
     An end marker is appended to the payload. It is parsed as the last item only if no command is truncated.
     """
-    if compiled is not None and (args := compiled.one_command(payload)) is not None:
+    if (args := bulk_strings.one_command(payload)) is not None:
         return [args]
     commands: list[list[bytes]] = []
     try:

@@ -2,8 +2,7 @@
 
 Three fast readers are tried first. Each accepts only input that it provably reads the same way as the strict parser.
 
-a. One short command: the compiled reader (bulk_strings.pyx) checks that the chunk is its canonical encoding. Without
-   the compiled modules, cases b and c read it.
+a. One short command: the compiled reader (bulk_strings.pyx) checks that the chunk is its canonical encoding.
 b. Many commands, with no RESP3 type byte anywhere: hiredis reads them. A secret integer is fed after the chunk, and
    comes back as the last item only if the chunk ends between commands. Every item must be a non-empty list of bytes.
    The bytes ``( + = % > | ~`` are excluded because hiredis also returns those types as bytes or lists. It skips the two
@@ -29,7 +28,8 @@ from typing import Final
 import hiredis
 from msgspec import Struct
 
-from kvservice.protocol.encoding import compiled, encode_commands
+from kvservice.protocol.bulk_strings import one_command
+from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.limits import (
     BULK_BYTES_FLOOR,
     HELD_PER_RECEIVED_MAX,
@@ -122,7 +122,7 @@ class Parser:
         # Unauthenticated clients have tighter limits, which only the strict parser enforces.
         if self._strict is None and authenticated:
             # Case a.
-            if compiled and len(chunk) <= BULK_BYTES_FLOOR and (command := compiled.one_command(chunk)) is not None:
+            if len(chunk) <= BULK_BYTES_FLOOR and (command := one_command(chunk)) is not None:
                 return Parsed([command], chunk)
             return self._read_many(chunk)
         return self._resume(chunk, authenticated)
@@ -133,9 +133,9 @@ class Parser:
         is_within_limits = len(chunk) <= min(
             limits.bulk_bytes_max, limits.query_buffer_bytes_max // HELD_PER_RECEIVED_MAX
         )
-        if compiled is None or self._strict is not None or not is_within_limits:
+        if self._strict is not None or not is_within_limits:
             return None
-        command = compiled.one_command(chunk)
+        command = one_command(chunk)
         return None if command is None else Parsed([command], chunk)
 
     def continue_argument(self, piece: memoryview, authenticated: bool) -> Parsed:

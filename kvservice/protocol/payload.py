@@ -13,46 +13,18 @@ Reference: hiredis/read.c, redisReaderGetReply.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from typing import Final
 
 import hiredis
 
 from kvservice.protocol.table import Args
-from persistence.compiled import load
 
 PIECE_BYTES: Final = 16 * 1024
 """Some 150 commands of 64 bytes; 8 to 64 KiB were equally fast."""
 
 _CUT: Final = object()
 """What the reader returns when it needs more bytes. Not its usual False, which equals the integer 0."""
-
-
-_ARRAY: Final = re.compile(rb"\*([1-9]\d{0,8})\r\n")
-_STRING: Final = re.compile(rb"\$(0|[1-9]\d{0,8})\r\n")
-_compiled: Final = load("kvservice.protocol.bulk_strings")
-
-
-def leading_commands(content: bytes, start: int, stop: int) -> tuple[list[list[bytes]], int]:
-    """Return the whole commands in canonical form with which ``content[start:stop]`` begins, and where they end.
-
-    Unlike ``groups_of``, this takes any input.
-    """
-    if _compiled is not None:
-        return _compiled.leading_commands(content, start, stop)  # type: ignore[no-any-return]
-    commands: list[list[bytes]] = []
-    while array := _ARRAY.match(content, start, stop):
-        args, at = [], array.end()
-        for _ in range(int(array[1])):
-            string = _STRING.match(content, at, stop)
-            if string is None or not content.startswith(b"\r\n", end := string.end() + int(string[1]), stop):
-                return commands, start
-            args.append(content[string.end() : end])
-            at = end + 2
-        commands.append(args)
-        start = at
-    return commands, start
 
 
 def groups_of(payload: bytes) -> Iterator[list[Args]]:

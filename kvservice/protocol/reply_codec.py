@@ -28,6 +28,7 @@ import msgspec
 
 from kvservice import errors
 from kvservice.errors import OutcomeUnknownError, RedanError
+from kvservice.protocol.bulk_strings import is_native
 from kvservice.protocol.long_reply import ENCODED_LISTS, KINDS, LongReply, PackedPieces
 from kvservice.protocol.reply import (
     NULL_ARRAY,
@@ -45,9 +46,6 @@ from kvservice.protocol.reply import (
     Status,
     Verbatim,
 )
-from persistence.compiled import load
-
-_compiled: Final = load("kvservice.protocol.bulk_strings")
 
 _STATUS: Final = 1
 _ERROR: Final = 2
@@ -91,17 +89,9 @@ class ReplyTooDeep(OutcomeUnknownError):  # noqa: N818 - named like the other er
     default_text = "the command was executed, but its reply is nested too deeply to be passed on or kept"
 
 
-def _are_scalars(replies: Sequence[object]) -> bool:
-    return set(map(type, replies)) <= _NATIVE
-
-
-_is_native: Final[Callable[[Sequence[object]], bool]] = _compiled.is_native if _compiled else _are_scalars
-"""Returns True only for replies that need no conversion. The compiled function also looks into nested arrays."""
-
-
 def encode_replies(replies: Sequence[Reply]) -> bytes:
     """Encode replies. Hot path: 0.6 us for one bulk string, 2 us for 64 of them, 3 us for 64 OKs."""
-    if _is_native(replies):
+    if is_native(replies):
         try:
             return _encode(replies)
         except OverflowError:
@@ -120,7 +110,7 @@ def decode_replies(encoded: bytes | bytearray) -> list[Reply]:
     """Decode replies; raises RepliesDamaged."""
     try:
         packed = _decode(encoded)
-        if _is_native(packed):
+        if is_native(packed):
             return cast("list[Reply]", packed)
         if packed.count("OK") == len(packed):
             return [OK] * len(packed)
@@ -172,7 +162,7 @@ def _after_nesting(frames_left: int, frames: int) -> int:
 
 def _pack_extension(code: int, elements: list[Reply], frames_left: int) -> Packed:
     inner = _after_nesting(frames_left, _EXTENSION_FRAMES)
-    if _is_native(elements):
+    if is_native(elements):
         return msgspec.msgpack.Ext(code, encode_replies(elements))
     return msgspec.msgpack.Ext(code, _encode([_pack(element, inner) for element in elements]))
 

@@ -7,49 +7,20 @@ Leaves to the caller: a ``LongReply``, whose size is unknown until it is built.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvservice.protocol.reply import ErrorReply, MapReply, PairsReply, Reply, Status, Verbatim
-from persistence.compiled import load
-
-_compiled: Final = load("kvservice.protocol.bulk_strings")
+from kvservice.protocol.bulk_strings import measured
+from kvservice.protocol.reply import Reply
 
 HEAD_BYTES: Final = 12
 """The estimated framing overhead of a string or an array."""
-SCALAR_BYTES: Final = 16
 SHARED_BYTES_MIN: Final = 1024
 """Repeats of shorter strings are not detected; tracking them would cost about as much as it saves."""
 SLICE_BYTES: Final = 128 * 1024
 """A larger reply is encoded in slices of about this size."""
 
-
-def measured_in_python(reply: Reply, seen: set[int] | None = None) -> int:
-    """Estimate the size of a reply. With ``seen``, a long string that appears repeatedly is counted once."""
-    total = 0
-    unvisited: list[Sequence[Reply]] = [(reply,)]
-    while unvisited:
-        for each in unvisited.pop():
-            if isinstance(each, bytes):
-                total += HEAD_BYTES + len(each)
-                if seen is not None and len(each) >= SHARED_BYTES_MIN:
-                    total -= len(each) if id(each) in seen else 0
-                    seen.add(id(each))
-            elif isinstance(each, list):
-                total += HEAD_BYTES * (1 + len(each) if type(each) in (MapReply, PairsReply) else 1)
-                unvisited.append(each)
-            elif isinstance(each, (Status, ErrorReply, Verbatim)):
-                total += 2 * len(each.text) + 64
-            elif isinstance(each, dict):
-                total += HEAD_BYTES * (1 + len(each))
-                unvisited += [*each], [*each.values()]
-            else:
-                total += SCALAR_BYTES
-    return total
-
-
-measured: Final[Callable[[Reply, set[int] | None], int]] = _compiled.measured if _compiled else measured_in_python
-size_of: Final[Callable[[Reply], int]] = _compiled.measured if _compiled else measured_in_python
+size_of: Final[Callable[[Reply], int]] = measured
 """Returns the approximate encoded size of a reply. Hot path."""
 
 

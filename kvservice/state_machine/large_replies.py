@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from kvservice.keyspace.pausing import PIECE, paced, pause
+from kvservice.protocol.bulk_strings import measured
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.reply_size import measured
 
 MEASURED: Final = 4 * PIECE
 """Elements that are measured between two pauses. That is much faster than building them."""

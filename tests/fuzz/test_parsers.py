@@ -23,8 +23,6 @@ from kvservice.commands.internal import importing
 from kvservice.documents.paths import parse_path, texts_at
 from kvservice.documents.text import document_of
 from kvservice.errors import RedanError, RequestError
-from kvservice.gateway.gate import is_built
-from kvservice.grpc.field_counts import count_fields, count_fields_in_python
 from kvservice.migration.buffer import Buffer
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.rdb_reader import Keys, RdbReader
@@ -63,7 +61,6 @@ INPUTS_MIN = 200
 INPUT_BYTES_MAX = 20_000
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120 + 2 * SECONDS)]
-needs_compiled = pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 
 
 def fuzz(name: str, inputs: Sequence[bytes], is_accepted: Callable[[bytes], object]) -> None:
@@ -82,19 +79,12 @@ def fuzz(name: str, inputs: Sequence[bytes], is_accepted: Callable[[bytes], obje
     assert 0 < accepted < tried
 
 
-@needs_compiled
-def test_fuzzed_request_has_same_number_of_fields_for_compiled_and_python_code():
-    def is_counted(data):
-        counted = test_field_counts.outcome(count_fields, data, 50)
-        assert counted == test_field_counts.outcome(count_fields_in_python, data, 50)
-        return counted
-
+def test_count_of_fields_of_fuzzed_request_covers_what_protobuf_decodes():
     command = kv_pb2.Command(args=[b"SET", b"key", bytes(200)], request_id="1")
     requests = [kv_pb2.PipelineRequest(batch_id=300, commands=[command] * count) for count in (1, 3, 20)]
-    fuzz("field counts", [request.SerializeToString() for request in requests], is_counted)
+    fuzz("field counts", [request.SerializeToString() for request in requests], test_field_counts.checked_count)
 
 
-@needs_compiled
 def test_fuzzed_resp_input_gets_same_replies_from_compiled_and_python_servers():
     names = {"s": "s", "l": "l", "z": "z", "h": "h", "n": 7}
     lines = [
@@ -320,7 +310,6 @@ return pcall(string.find, text, pattern)
 """
 
 
-@needs_compiled
 def test_fuzzed_input_does_not_crash_lua_cjson_cmsgpack_or_struct():
     engine = engine_with("compiled")
     inputs = [evaluate(engine, f"return {encode}({DOCUMENT})") for encode in ("cjson.encode", "cmsgpack.pack")] * 3
@@ -328,7 +317,6 @@ def test_fuzzed_input_does_not_crash_lua_cjson_cmsgpack_or_struct():
     fuzz("Lua's codecs", inputs, lambda data: evaluate(engine, CODECS, data))
 
 
-@needs_compiled
 def test_fuzzed_patterns_do_not_crash_lua_string_matching():
     engine, rng = engine_with("compiled"), Random(0)
     inputs = ["".join(rng.choices(PATTERN_PARTS, k=4)).encode("latin-1") for _ in range(500)]

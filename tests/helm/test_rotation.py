@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from helm.redan.files import check_credentials, make_secret, prepare
-from kvservice.gateway.gate import is_built
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.helm.charts import manifests, one, pod_spec_of
 from tests.released.programs import released_program
@@ -57,7 +56,7 @@ STEPS = {
         "clusterSecret.optional=true": "",
         TLS: "new values of peerTls",
         # The check runs in this process, and rejects settings with which a node of the same build could not start.
-        f"{TLS},peerTls.optional=true": "" if is_built() else "without the compiled modules",
+        f"{TLS},peerTls.optional=true": "",
         "peerTls.issuedBy=certManager,fullnameOverride=unissued,auth.existingSecret=keys-redan-auth": "has not issued",
     },
     f"auth.alternateSecret=password2,clusterSecret.alternateSecret=cluster2,{TLS},peerTls.alternateSecret=tls2": {

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from persistence import compiled, write_slot
+from persistence import group_commit, write_slot
 from tests.persistence.running import Reports
 
 
@@ -15,11 +15,8 @@ def reports() -> Iterator[Reports]:
     reports.stop()
 
 
-@pytest.fixture(params=["compiled", "python"])
-def implementation(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """Run a test with the compiled writes and with those in Python. For logs on the real disk."""
-    if request.param == "python":
-        monkeypatch.setattr(write_slot, "load", lambda _name: None)
-    elif compiled.load("persistence.durable") is None:
-        pytest.skip("persistence.durable is not built, or REDAN_COMPILED says no")
-    return str(request.param)
+@pytest.fixture(params=["compiled", "any disk"])
+def each_write_slot(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run a test on the real disk with its own slot, and with the one that simulated disks use."""
+    if request.param == "any disk":
+        monkeypatch.setattr(group_commit, "write_slot_for", write_slot.WriteSlot)

@@ -115,7 +115,7 @@ def test_durable_write_uses_rwf_dsync_or_write_plus_fdatasync(
     assert calls == expected
 
 
-@pytest.mark.usefixtures("implementation")
+@pytest.mark.usefixtures("each_write_slot")
 @pytest.mark.parametrize("magic", [EXT4, FUSE])
 def test_wal_persists_entries_with_and_without_rwf_dsync(
     magic: int, tmp_path: Path, reports: Reports, monkeypatch: pytest.MonkeyPatch

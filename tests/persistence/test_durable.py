@@ -9,7 +9,7 @@ from time import monotonic
 
 import pytest
 
-from persistence import compiled
+from persistence import durable
 from persistence.disk import RealDisk
 from persistence.write_slot import FrameWrite
 
@@ -28,9 +28,6 @@ def lock_is_kept() -> Iterator[None]:
 @pytest.mark.usefixtures("lock_is_kept")
 @pytest.mark.parametrize("has_dsync", [True, False])
 def test_compiled_wal_write_completes_while_another_thread_holds_the_gil(has_dsync: bool, tmp_path: Path) -> None:
-    durable = compiled.load("persistence.durable")
-    if durable is None:
-        pytest.skip("persistence.durable is not built, or REDAN_COMPILED says no")
     disk = RealDisk()
     disk.has_dsync = has_dsync
     handle = disk.open(tmp_path / "file", "create")

@@ -54,13 +54,10 @@ asyncio.run(run())
 """
 
 
-def test_wal_switches_and_purges_segments_when_file_descriptors_are_exhausted(
-    implementation: str, tmp_path: Path
-) -> None:
-    environment = {**os.environ, "REDAN_COMPILED": "yes" if implementation == "compiled" else "no"}
+def test_wal_switches_and_purges_segments_when_file_descriptors_are_exhausted(tmp_path: Path) -> None:
     script = f"import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))\n{WRITER}"
     command = [sys.executable, "-c", script, str(tmp_path / "wal")]
-    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=100, check=False)
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=100, check=False)
     assert done.returncode == 0, done.stderr
     errno, sequence = done.stdout.split()
     assert int(errno) == EMFILE, "no descriptor was free, before and after"

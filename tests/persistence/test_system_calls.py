@@ -110,13 +110,12 @@ def library(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "calls.so"
 
 
-def write_log(directory: Path, library: Path, plan: str, sync: str, implementation: str) -> list[str]:
+def write_log(directory: Path, library: Path, plan: str, sync: str) -> list[str]:
     """Append entries one by one in a process whose calls go by the plan; return what it says."""
     environment = {
         **os.environ,
         "PLAN": plan,
         "LD_PRELOAD": str(library),
-        "REDAN_COMPILED": "yes" if implementation == "compiled" else "no",
     }
     command = [sys.executable, "-c", WRITER, str(directory), sync]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=100, check=False)
@@ -136,9 +135,9 @@ def entries_in(directory: Path) -> int:
 @pytest.mark.parametrize("sync", ["one call", "two calls"])
 @pytest.mark.parametrize("plan", ["short", "interrupted"])
 def test_wal_continues_after_short_or_interrupted_system_calls(
-    plan: str, sync: str, implementation: str, library: Path, tmp_path: Path
+    plan: str, sync: str, library: Path, tmp_path: Path
 ) -> None:
-    assert write_log(tmp_path / "wal", library, plan, sync, implementation) == ["0"]
+    assert write_log(tmp_path / "wal", library, plan, sync) == ["0"]
     assert entries_in(tmp_path / "wal") == 100
 
 
@@ -153,9 +152,9 @@ def test_wal_continues_after_short_or_interrupted_system_calls(
     ],
 )
 def test_wal_reports_system_call_error_once_and_acknowledges_nothing_afterwards(
-    plan: str, sync: str, implementation: str, library: Path, tmp_path: Path
+    plan: str, sync: str, library: Path, tmp_path: Path
 ) -> None:
-    failure, is_same, reports_left = write_log(tmp_path / "wal", library, plan, sync, implementation)
+    failure, is_same, reports_left = write_log(tmp_path / "wal", library, plan, sync)
     index, errno, call, suffix = failure.split()
     assert (errno, call, suffix) == (plan.split()[1], "pwrite+fdatasync", ".wal")
     assert is_same == "True", "an append says what stopped the log"

@@ -1,6 +1,5 @@
 """A process that writes the WAL is killed at random moments. Every acknowledged batch survives, and none is partial."""
 
-import os
 import signal
 import subprocess
 import sys
@@ -47,16 +46,13 @@ asyncio.run(run())
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fsync", ["always", "interval", "os"])
-def test_sigkill_of_wal_writer_keeps_acknowledged_batches_and_no_partial_one(
-    fsync: str, implementation: str, tmp_path: Path
-) -> None:
+def test_sigkill_of_wal_writer_keeps_acknowledged_batches_and_no_partial_one(fsync: str, tmp_path: Path) -> None:
     root = Path(__file__).resolve().parents[2]
     random = Random(fsync)
     last = 0
     for _ in range(4):
         command = [sys.executable, "-c", WRITER, str(tmp_path / "wal"), fsync, str(last + 1)]
-        environment = {**os.environ, "REDAN_COMPILED": "yes" if implementation == "compiled" else "no"}
-        with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=root, env=environment) as writer:
+        with subprocess.Popen(command, stdout=subprocess.PIPE, cwd=root) as writer:
             assert writer.stdout is not None
             for _ in range(random.randint(1, 600)):
                 assert writer.stdout.readline()

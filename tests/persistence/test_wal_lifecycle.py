@@ -12,7 +12,7 @@ from persistence.wal import Wal
 from tests.persistence.logs import SALT, SMALL, entry
 from tests.persistence.running import Reports
 
-pytestmark = pytest.mark.usefixtures("implementation")
+pytestmark = pytest.mark.usefixtures("each_write_slot")
 
 
 def started(directory: Path, reports: Reports) -> Wal:

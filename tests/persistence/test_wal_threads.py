@@ -64,7 +64,7 @@ def kinds_on(disk: FaultyDisk, path: Path) -> list[int]:
     return [next(iter(decode_records(frame.payload))).kind for frame in reader]
 
 
-@pytest.mark.usefixtures("implementation")
+@pytest.mark.usefixtures("each_write_slot")
 @pytest.mark.parametrize("may_wait", [False, True])
 @pytest.mark.parametrize("fsync", ["always", "interval", "os"])
 def test_wal_acknowledges_appends_in_order_and_reads_them_back_in_every_fsync_mode(
@@ -87,7 +87,7 @@ def test_wal_acknowledges_appends_in_order_and_reads_them_back_in_every_fsync_mo
     reports.close(wal)
 
 
-@pytest.mark.usefixtures("implementation")
+@pytest.mark.usefixtures("each_write_slot")
 def test_wal_appends_queued_during_a_write_share_one_fsync(tmp_path: Path, reports: Reports) -> None:
     wal, _ = Wal.open(tmp_path / "wal", RealDisk(), WalOptions(), salt=SALT)
     reports.start(wal)
@@ -292,7 +292,7 @@ def test_wal_purge_runs_concurrently_with_appends(
     assert records == [entry(index, 700) for index in range(records[0].index, 400)]
 
 
-@pytest.mark.usefixtures("implementation")
+@pytest.mark.usefixtures("each_write_slot")
 def test_closing_wal_twice_writes_queued_entries_and_leaves_no_threads(tmp_path: Path, reports: Reports) -> None:
     wal, _ = Wal.open(tmp_path / "wal", RealDisk(), SMALL, salt=SALT)
     reports.start(wal)

@@ -2,18 +2,21 @@
 
 from random import Random
 
-import pytest
 from msgspec import to_builtins
 from msgspec.structs import asdict
 
-from persistence.compiled import load
 from redan.raft.v1 import raft_pb2
 from replication import forward_wire
+from replication import forward_wire_compiled as compiled
 from replication.batch_messages import BatchRequest, BatchResponse, ForwardBatch
+from replication.protobuf_fields import RepeatedField
 from tests.replication.test_wire_compiled import number
 
-compiled = load("replication.forward_wire_compiled")
-pytestmark = pytest.mark.skipif(compiled is None, reason="it is not built, or REDAN_COMPILED says no")
+BATCHES = RepeatedField(raft_pb2.ForwardRequest, "batches", "commands")
+
+
+def parts_by_protobuf(batch):
+    return BATCHES.parts(raft_pb2.ForwardBatch(**asdict(batch) | {"commands": b""}), batch.commands)
 
 
 def batch(random):
@@ -39,7 +42,7 @@ def request_and_response(random):
 
 def is_decoded_like_protobuf(raw):
     """Return whether the compiled code takes some bytes, and assert that protobuf then finds the same fields."""
-    request, answer = compiled and compiled.decode_request(raw), compiled and compiled.decode_response(raw)
+    request, answer = compiled.decode_request(raw), compiled.decode_response(raw)
     if request:
         assert raft_pb2.ForwardRequest.FromString(raw) == raft_pb2.ForwardRequest(
             **to_builtins(request, builtin_types=[bytes])
@@ -54,8 +57,8 @@ def test_random_batches_and_responses_are_encoded_like_protobuf_and_decoded_agai
     for _ in range(2000):
         batches, answer = [batch(random) for _ in range(random.randint(1, 3))], response(random)
         term, origin = number(random), random.choice((b"", b"n2/7"))
-        assert [*map(compiled.batch_parts, batches)] == [*map(forward_wire._batch_parts, batches)]
-        assert compiled.encode_response(answer) == forward_wire._encode_response(answer)
+        assert [*map(compiled.batch_parts, batches)] == [*map(parts_by_protobuf, batches)]
+        assert compiled.encode_response(answer) == raft_pb2.ForwardResponse(**asdict(answer)).SerializeToString()
         request = encode_request(batches, term, origin)
         assert repr(forward_wire.decode_request(request)) == repr(BatchRequest(batches, term, origin, True))
         assert forward_wire.decode_response(compiled.encode_response(answer)) == answer

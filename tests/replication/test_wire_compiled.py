@@ -1,10 +1,10 @@
-"""The compiled wire codec gives the same bytes and messages as protobuf, or falls back to protobuf."""
+"""The compiled wire codec gives the same bytes and messages as protobuf, or leaves a request to it."""
 
 from random import Random
 
 import pytest
 
-from persistence.compiled import load
+from replication import wire_compiled as compiled
 from replication.core.messages import (
     AppendEntries,
     AppendReply,
@@ -15,9 +15,6 @@ from replication.core.messages import (
     TimeoutNow,
 )
 from replication.wire import NUMBER_MAX, Batch, StateDigest, _decode_with_protobuf, request_parts
-
-compiled = load("replication.wire_compiled")
-pytestmark = pytest.mark.skipif(compiled is None, reason="it is not built, or REDAN_COMPILED says no")
 
 
 def number(random):

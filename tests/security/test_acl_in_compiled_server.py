@@ -7,7 +7,6 @@ import random
 
 import pytest
 
-from kvservice.gateway.gate import is_built
 from kvservice.node.acl.checks import denial
 from kvservice.node.acl.rules import User
 from kvservice.node.commands.registry import TABLE
@@ -106,7 +105,6 @@ async def test_transaction_runs_only_if_acl_rules_allow_all_its_commands(node: L
         writer.close()
 
 
-@pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 async def test_c_extension_allows_commands_on_permitted_key_prefix_without_python_acl_check(
     node: LocalServer, monkeypatch
 ) -> None:

@@ -8,7 +8,6 @@ import struct
 
 import pytest
 
-from kvservice.gateway.gate import is_built
 from tests.harness.oracle import Connection
 from tests.harness.process import NodeProcess
 from tests.harness.waiting import until
@@ -79,9 +78,8 @@ def test_tls_client_receives_large_reply_after_another_client_resets_connection(
         assert client.receive().count(0) == len(VALUE)
 
 
-if is_built() and hasattr(
-    ssl, "OP_IGNORE_UNEXPECTED_EOF"
-):  # Otherwise the end of a TLS client's input ends its session.
+# Otherwise the end of a TLS client's input ends its session.
+if hasattr(ssl, "OP_IGNORE_UNEXPECTED_EOF"):
 
     def test_pipeline_is_answered_after_its_client_has_ended_its_input_without_close_notify(node, files):
         with context_of(files.ours).wrap_socket(node.connect("resp_tls"), server_hostname="127.0.0.1") as peer:

@@ -10,7 +10,7 @@ import pytest
 from kvservice.commands.base import sliced_reads
 from kvservice.commands.lists import positions
 from kvservice.dispatch.connections import Connections
-from kvservice.gateway.gate import Gate, is_built
+from kvservice.gateway.gate import Gate
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.logs import Event, Log
 from kvservice.simulation.conditions import ANY, Conditions
@@ -48,7 +48,7 @@ def test_logged_internal_error_fails_simulation_even_if_exceptions_are_caught(ev
     assert simulate(0, 1.0, Conditions(1)).failure.reason.startswith("no internal error")
 
 
-@pytest.mark.parametrize("owner", [Connections, Gate] if is_built() else [Connections])
+@pytest.mark.parametrize("owner", [Connections, Gate])
 def test_broken_invariant_fails_simulation(owner, monkeypatch):
     is_broken = []
 

@@ -7,7 +7,6 @@ from unittest.mock import patch
 
 import pytest
 
-from kvservice.gateway.gate import is_built
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.report import simulate
 from kvservice.simulation.world import World
@@ -30,8 +29,6 @@ def check_run_without_a_bug(seed: int, conditions: Conditions) -> None:
 
 def check_that_it_is_found(name: str) -> None:
     expected = EXPECTED[name]
-    if expected.conditions.fronts and not is_built():
-        pytest.skip("the compiled modules are not built or not wanted here")
     caught = catch(name, range(expected.seed, expected.seed + SEEDS_MAX), SECONDS)
     print(line_of(caught))
     assert caught.failure is not None, line_of(caught)

@@ -12,7 +12,6 @@ from kvservice.cluster.feature_level import Levels
 from kvservice.commands.internal import key_ranges
 from kvservice.dispatch.slicing import key_orders
 from kvservice.dispatch.slicing.long_entries import LongEntries
-from kvservice.gateway.gate import is_built
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.environment import DRIFT
 from kvservice.simulation.lockers import register_of
@@ -152,7 +151,6 @@ def trace_of(seed: int, conditions: Conditions = ANY) -> tuple[list[str], int, i
     return world.events(), world.network.sent, world.ledger.acknowledged
 
 
-@pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 @pytest.mark.slow
 def test_simulation_that_uses_c_extension_for_redis_protocol_is_deterministic() -> None:
     conditions = SHARED._replace(fault_mean_us=500_000, pause_us=200_000, fault_seconds=5)

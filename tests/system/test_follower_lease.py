@@ -10,7 +10,6 @@ from urllib.request import Request, urlopen
 import grpc
 import pytest
 
-from kvservice.gateway.gate import is_built
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import (
     DEFAULT_ELECTION_TIMEOUT,
@@ -29,8 +28,7 @@ MODE = ("--read-mode", "follower-lease", "--read-lease-ms", "500")
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     cluster = ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *DEFAULT_ELECTION_TIMEOUT, *MODE, *KEEPS_CLIENTS)
-    if is_built():
-        cluster["n3"].environment["REDAN_COMPILED"] = "no"
+    cluster["n3"].environment["REDAN_COMPILED"] = "no"
     with cluster:
         store(cluster["n1"].client(), "k", "v")
         yield cluster

@@ -43,7 +43,8 @@ from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import ScriptReads
 from redan.raft.v1 import raft_pb2
 from replication.batch_messages import BatchRequest
-from replication.forward_wire import Request, encode_response
+from replication.forward_wire import Request
+from replication.forward_wire_compiled import encode_response
 from replication.protobuf_fields import RepeatedField
 
 RESPONSE_BYTES_MAX: Final = 1024 * 1024

@@ -7,7 +7,6 @@ Leaves to the caller: logging the client in (node/acl/users, grpc/callers).
 
 from __future__ import annotations
 
-import socket
 import ssl
 from asyncio import Event
 from collections.abc import Callable, Mapping
@@ -29,7 +28,9 @@ def user_named_by(config: Config, certificate: Mapping[str, Any] | None) -> byte
 async def await_new_user(permissions: Permissions, catch_up: Callable[[], Pending], name: bytes) -> None:
     """If a certificate names no enabled user, wait until this node has caught up: it may have been made just now."""
     if name and not permissions.is_enabled(name):
-        await _caught_up(catch_up)
+        caught_up = Event()
+        catch_up().then(lambda _reply: caught_up.set())
+        await caught_up.wait()
 
 
 async def await_user_of(
@@ -43,19 +44,3 @@ async def await_user_of(
         connected.close()
         raise
     return name
-
-
-async def await_all_users(config: Config, catch_up: Callable[[], Pending], connected: socket.socket) -> None:
-    """Wait until this node knows any user that a certificate may name. If cancelled, close the socket."""
-    try:
-        if config.tls_auth_clients_user != "off":
-            await _caught_up(catch_up)
-    except BaseException:
-        connected.close()
-        raise
-
-
-async def _caught_up(catch_up: Callable[[], Pending]) -> None:
-    caught_up = Event()
-    catch_up().then(lambda _reply: caught_up.set())
-    await caught_up.wait()

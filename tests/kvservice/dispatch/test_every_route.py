@@ -18,7 +18,6 @@ import pytest
 
 from kvservice.commands.internal import txn
 from kvservice.dispatch import batch
-from kvservice.gateway.gate import is_built
 from kvservice.grpc.request_ids import once
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.node.commands.registry import TABLE
@@ -248,7 +247,7 @@ def in_a_txn_with_a_request_id(route: Route, call):
     return with_a_request_id(route, txn.composed([], [*map(TABLE.spec_for, commands)], commands, []))[1][1]
 
 
-ROUTES = [Leader, Follower, FollowerWithBatches, Relay, *([Front] if is_built() else [])]
+ROUTES = [Leader, Follower, FollowerWithBatches, Relay, Front]
 FORMS = [alone, in_multi, in_a_script, with_a_request_id, in_a_txn_with_a_request_id]
 
 

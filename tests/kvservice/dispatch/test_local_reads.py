@@ -9,7 +9,6 @@ import pytest
 
 from kvservice.dispatch.lag import FORWARD_ENTRIES, FORWARD_MS
 from kvservice.errors import ShuttingDown
-from kvservice.gateway.gate import is_built
 from kvservice.protocol.reply import OK
 from kvservice.protocol.session import CONNECTION, REMOTE, Kind
 from replication.feature_level import LEVEL_6
@@ -18,8 +17,6 @@ from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
 from tests.kvservice.dispatch.lease_holder import Holder
 from tests.kvservice.fake_node import START_MS, resp
 from tests.kvservice.gateway.paired_nodes import SteppedNode
-
-needs_front = pytest.mark.skipif(not is_built(), reason="needs the compiled front")
 
 
 class HoldingNode(SteppedNode):
@@ -52,7 +49,7 @@ class HoldingNode(SteppedNode):
         return not late, early + late
 
 
-@pytest.fixture(params=[pytest.param(True, marks=needs_front, id="front"), pytest.param(False, id="python")])
+@pytest.fixture(params=[pytest.param(True, id="front"), pytest.param(False, id="python")])
 def follower(request):
     with closing(HoldingNode(has_front=request.param)) as node:
         yield node
@@ -144,7 +141,6 @@ def test_read_that_must_not_depend_on_clocks_takes_round_even_on_leader(follower
     assert peer.taken() == [b"2"]
 
 
-@needs_front
 @pytest.mark.parametrize("read", ["GET b", "HGET h f"])
 def test_read_waits_for_round_if_lease_ended_while_process_was_stopped_within_poll(read):
     with closing(HoldingNode(has_front=True)) as stepped:

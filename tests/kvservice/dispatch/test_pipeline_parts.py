@@ -7,7 +7,6 @@ from random import Random
 import pytest
 
 from kvservice.dispatch.pipeline_parts import FIRST_OTHERS, FIRST_QUICK, GROWTH_MAX, PART_NS, PART_NS_MAX
-from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import decode_commands, encode_commands
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
@@ -20,10 +19,9 @@ from tests.kvservice.gateway.paired_nodes import SteppedNode
 QUICK = [b"INCR", b"k"]
 OTHER = [b"LTRIM", b"list", b"0", b"9"]
 SCRIPT = [b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", b"k"]
-needs_front = pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 
 
-@pytest.fixture(params=[pytest.param(True, marks=needs_front), False], ids=["compiled", "python"])
+@pytest.fixture(params=[True, False], ids=["compiled", "python"])
 def server(request):
     server = SteppedNode(has_front=request.param)
     yield server
@@ -32,8 +30,6 @@ def server(request):
 
 @pytest.fixture
 def front():
-    if not is_built():
-        pytest.skip("the compiled modules are not built or not wanted here")
     server = SteppedNode(has_front=True)
     yield server
     server.close()

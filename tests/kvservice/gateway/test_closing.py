@@ -5,13 +5,12 @@ from itertools import permutations
 import pytest
 
 from kvservice.gateway.connection import BACKLOG_MAX
-from kvservice.gateway.gate import is_built
 from kvservice.gateway.listener import Listener
 from kvservice.protocol.session import Hold
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 
 
-@pytest.fixture(params=[False, True] if is_built() else [False], ids=lambda has_front: f"front={has_front}")
+@pytest.fixture(params=[False, True], ids=lambda has_front: f"front={has_front}")
 def node(request):
     node = SteppedNode(has_front=request.param)
     yield node

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvservice.gateway.gate import is_built
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp2, encode_resp3
 from kvservice.protocol.reply import NULL_ARRAY, OK, PONG, Coordinate, MapReply, PairsReply, SetReply
@@ -21,8 +20,6 @@ from replication.feature_level import NEWEST_LEVEL
 from tests.harness.sizes import sized
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
-
-pytestmark = pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 
 WRITES = (
     "SET {s} {n}", "set {s} a*b PX 700", "APPEND {s} x", "INCR {s}", "DEL {l} {s}", "MSET {s} 1 {s} 2", "SET {l} text",

@@ -5,11 +5,10 @@ from contextlib import closing
 import pytest
 
 from kvservice.gateway.connection import ABANDONED
-from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 
-FRONTS = [False, True] if is_built() else [False]
+FRONTS = [False, True]
 SKIPPED = {"quit", "shutdown", "client|kill", "client|pause", "monitor", "sync", "save"}
 """These end the connection, hold its replies back, or need a disk."""
 WAITING = ["KEYS *", "CONFIG SET timeout 0", "EVAL return(1) 0", "SELECT 1", "WATCH n", "FT.SEARCH none *"]

@@ -5,14 +5,13 @@ from hashlib import sha1
 
 import pytest
 
-from kvservice.gateway.gate import is_built
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 
 SCRIPT = "return(redis.call('INCR','n'))"
 REFUSAL = b"-ERR the script was not run, because there is no debugger"
 
 
-@pytest.fixture(params=[False, True] if is_built() else [False], ids=lambda has_front: f"front={has_front}")
+@pytest.fixture(params=[False, True], ids=lambda has_front: f"front={has_front}")
 def node(request):
     with closing(SteppedNode(has_front=request.param)) as node:
         yield node

@@ -6,13 +6,10 @@ import pytest
 
 from kvservice.dispatch.pipeline_parts import FIRST_OTHERS
 from kvservice.dispatch.scripts import runs
-from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.scripts import script_digest
 from replication.errors import OutcomeUnknown
 from tests.kvservice.gateway.test_front_against_fallback import counted, make_node  # noqa: F401
-
-pytestmark = pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 
 COUNT = b"return redis.call('INCR', KEYS[1])"
 FILL = b"redis.call('SET', KEYS[1] .. 'fill', string.rep('x', 6000)) " + COUNT

@@ -7,12 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
 from tests.harness.waiting import until
 from tests.kvservice.gateway.paired_nodes import SteppedNode
-
-pytestmark = pytest.mark.skipif(not is_built(), reason="needs the compiled front")
 
 TTL_MS = 1000
 # The front runs these in C, by their functions, as a transaction, and not at all.

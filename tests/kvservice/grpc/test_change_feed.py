@@ -16,8 +16,8 @@ from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.shard_moves import GIVE
 from kvservice.commands.internal.shard_plans import GOAL, PREPARE, REGISTER
 from kvservice.grpc import change_feed, feeds
-from kvservice.grpc.change_feed import INDEX_BITS
-from kvservice.grpc.changes import CHANGES_TOGETHER, encoded
+from kvservice.grpc.change_feed import CHANGES_TOGETHER, INDEX_BITS
+from kvservice.grpc.changes import encoded
 from kvservice.grpc.feeds import RESPONSE_BYTES
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.protocol.reply import ErrorReply

@@ -15,7 +15,6 @@ import grpc
 import pytest
 
 import kvservice
-from kvservice.gateway.gate import is_built
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.local_server import WAIT_SECONDS, LocalServer
 
@@ -154,7 +153,6 @@ def test_exception_injected_into_reply_delivery_leaves_no_client_waiting(tmp_pat
 
 
 @pytest.mark.nightly
-@pytest.mark.skipif(not is_built(), reason="asyncio keeps a socket open if setting up its connection fails")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("use", [use_resp, use_grpc, use_http])
 def test_exception_injected_into_any_request_function_leaves_no_client_waiting(tmp_path, use):

@@ -5,8 +5,8 @@ import tracemalloc
 import pytest
 
 from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.bulk_strings import leading_commands
 from kvservice.protocol.encoding import encode_commands
-from kvservice.protocol.payload import leading_commands
 from kvservice.protocol.transaction import Transaction
 
 

@@ -6,7 +6,6 @@ import pytest
 
 from kvservice.errors import Moved
 from kvservice.gateway import connection
-from kvservice.gateway.gate import is_built
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import OK, QUEUED
 from kvservice.protocol.session import Routing
@@ -157,7 +156,6 @@ def test_reads_that_are_waiting_while_shard_is_added_still_see_keys_of_all_shard
     assert client("INCR b") == [b"2", 2, b"1", 3]
 
 
-@pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 def test_writes_queued_by_c_extension_reach_new_owner_if_their_slot_moves_before_they_run(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -11,7 +11,6 @@ from kvservice.commands.internal.request_ids import wrapped
 from kvservice.commands.internal.shard_plans import GOAL, PREPARE, REGISTER
 from kvservice.commands.internal.transactions import composed
 from kvservice.errors import CrossSlot, Moved, NotWithShards, PlanRefused
-from kvservice.gateway.gate import is_built
 from kvservice.keyspace.slots import NO_SLOT, SLOTS, slot_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
@@ -150,7 +149,6 @@ def some_input(rng, specs):
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 @pytest.mark.parametrize("is_late", [False, True], ids=["at admission", "after admission"])
 def test_c_extension_and_python_reject_the_same_commands_for_using_wrong_slot(is_late):
     nodes = [SteppedNode(has_front=has_front) for has_front in (True, False)]
@@ -179,7 +177,6 @@ def test_c_extension_and_python_reject_the_same_commands_for_using_wrong_slot(is
     nodes[0].close()
 
 
-@pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
 @pytest.mark.parametrize("line", ["BLPOP {away} 0", "BLMOVE {away}a {away}b LEFT LEFT 0", "SET {away} 1"])
 def test_queued_command_returns_moved_if_its_slot_moves_away_before_it_runs(line):
     node = SteppedNode(has_front=True)

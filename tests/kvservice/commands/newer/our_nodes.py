@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
@@ -28,7 +27,7 @@ class Alone:
     """One node, with clients of its compiled front if there is one."""
 
     def __init__(self, *, has_events: bool = True) -> None:
-        self._node = SteppedNode(has_front=is_built())
+        self._node = SteppedNode(has_front=True)
         self._client, self._listener = self._node.connect(), self._node.connect()
         self.machine = self._node.node.machine
         self.send(SETUP if has_events else SETUP[1:])

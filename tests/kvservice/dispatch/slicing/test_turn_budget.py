@@ -6,7 +6,6 @@ import pytest
 
 from kvservice.dispatch.forwarding.received_batches import PAUSED_SECONDS_MAX
 from kvservice.dispatch.router import OVERDUE_COMMIT_MS
-from kvservice.gateway.gate import is_built
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.core.membership import Configuration, encode
@@ -20,7 +19,7 @@ from tests.kvservice.gateway.paired_nodes import SteppedNode
 
 CLIENTS, DEPTH = 6, 3
 ELEMENTS = CLIENTS * DEPTH + 1
-FRONTS = [False, pytest.param(True, marks=pytest.mark.skipif(not is_built(), reason="needs the compiled modules"))]
+FRONTS = [False, True]
 PIPELINES = {
     "reads": ["LPOS list none"] * DEPTH,
     "writes": ["LREM same 1 x"] * DEPTH,

@@ -1,7 +1,12 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Counts the fields of a protobuf message and the values of a JSON text, and allocates nothing.
+"""Counts the parts of a request before it is decoded, because two bytes on the wire can become a hundred in memory.
 
-Guarantees: the results are those of the Python fallbacks in field_counts.py.
+Neither protobuf nor msgspec can stop decoding at a number of elements.
+
+Every field of a message counts, also one that is unknown or set twice: the decoder allocates memory for those too. Each
+byte of a packed list counts as an element.
+
+Guarantees: counting allocates nothing. No count is below the number of values that the decoder creates.
 Reference: protobuf.dev, "Encoding".
 """
 
@@ -64,6 +69,17 @@ cdef uint64_t _count(Scan *scan, const uint8_t *end, dict layout) except? 0xFFFF
                 _count(scan, field_end, <dict>inner)
         scan.at = field_end
     return tag >> 3
+
+
+def layout_of(message):
+    """Return the layout of a type of message that does not contain itself."""
+    layout = {}
+    for field in message.fields:
+        if field.message_type is not None:
+            layout[field.number] = layout_of(field.message_type)
+        elif field.is_repeated and field.type not in (field.TYPE_BYTES, field.TYPE_STRING):
+            layout[field.number] = None
+    return layout
 
 
 def count_fields(bytes message not None, dict layout not None, Py_ssize_t count_max):

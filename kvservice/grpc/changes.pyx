@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Encodes change-feed events as the fields of a WatchResponse, without building a protobuf message for each.
 
-Guarantees: the output is byte for byte that of the Python fallback in changes.py.
+Guarantees: the output is byte for byte that of protobuf.
 Reference: protobuf.dev, "Encoding"; redan/kv/v1/kv.proto, KeyChange.
 """
 
