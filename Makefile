@@ -72,7 +72,7 @@ LOWEST_TESTS = tests/kvservice tests/replication tests/persistence tests/securit
 
 # The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
 SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting search/test_random_indexes.py structures protocol/test_bulk_strings.py \
-	gateway/test_front_against_fallback.py gateway/test_script_groups.py \
+	gateway/test_front_against_general_path.py gateway/test_script_groups.py \
 	grpc/test_changes.py grpc/test_fast_path.py grpc/test_http2.py grpc/test_unauthenticated.py \
 	state_machine/tables/test_sets_with_request_ids.py \
 	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \
@@ -81,7 +81,7 @@ SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting search/test_random_
 # CI runs the fuzz tests and the quick tests of these files under the sanitizers.
 SANITIZER_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py rdb/test_values.py scripting/test_libraries.py \
 	scripting/test_sandbox.py structures/test_streams.py structures/test_structures.py grpc/test_fast_path.py \
-	gateway/test_front_against_fallback.py state_machine/tables/test_sets_with_request_ids.py \
+	gateway/test_front_against_general_path.py state_machine/tables/test_sets_with_request_ids.py \
 	dispatch/scripts/test_compiled_calls.py) \
 	$(addprefix tests/persistence/test_,durable.py framing.py) tests/replication/test_unauthenticated_peers.py
 SANITIZED_MARKERS = not tools and not root and not nightly

@@ -20,7 +20,7 @@ from typing import Final, Literal, Protocol, TypeVar
 
 from persistence.dsync import honours_dsync
 from persistence.errors import DiskFailed
-from persistence.portable import DSYNC_FLAG, drop_cached_pages, sync_data, sync_file
+from persistence.portable import DSYNC_FLAG, drop_cached_pages
 from persistence.reserve import NO_SPACE, Reserve
 
 OpenMode = Literal["read", "write", "create"]
@@ -278,21 +278,21 @@ class RealDisk:
                 _write_rest(handle, b"".join(buffers), written, offset)
                 has_dsync = False
             if not has_dsync:
-                sync_data(handle)
+                os.fdatasync(handle)
         except OSError as error:
             raise self._failed("pwrite+fdatasync", self.name_of(handle), error) from error
 
     def fdatasync(self, handle: int) -> None:
         """Make the content and length of the file durable."""
         try:
-            sync_data(handle)
+            os.fdatasync(handle)
         except OSError as error:
             raise self._failed("fdatasync", self.name_of(handle), error) from error
 
     def fsync(self, handle: int) -> None:
         """Make the file with all its metadata durable."""
         try:
-            sync_file(handle)
+            os.fsync(handle)
         except OSError as error:
             raise self._failed("fsync", self.name_of(handle), error) from error
 
@@ -340,7 +340,7 @@ class RealDisk:
     def fsync_dir(self, directory: Path) -> None:
         """Make the names of a directory durable. From the second time on this needs no free descriptor."""
         try:
-            sync_file(self._directory(directory))
+            os.fsync(self._directory(directory))
         except PermissionError:
             # The parent of a data directory may be one that this user can search and not read. There is no descriptor
             # of it to sync, so all file systems are synced: that happens once, when the directory is made.

@@ -16,8 +16,6 @@ from pathlib import Path
 from threading import Lock
 from typing import Final
 
-from persistence.portable import allocate
-
 RESERVE: Final = "RESERVE"
 NO_SPACE: Final = (ENOSPC, EDQUOT)
 STEP_BYTES: Final = 64 * 1024
@@ -69,7 +67,7 @@ class Reserve:
             elif size_bytes > held:
                 handle = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
                 try:
-                    allocate(handle, held, size_bytes)
+                    os.posix_fallocate(handle, held, size_bytes - held)
                 finally:
                     os.close(handle)
 

@@ -1,6 +1,6 @@
 """Opens gRPC channels to other nodes, with their limits and TLS certificates.
 
-A channel uses the compiled transport (replication/http2) if that is built, and grpc.aio otherwise.
+A channel uses the compiled transport (replication/http2), or grpc.aio if replication/http2/libraries says so.
 
 Guarantees: every channel has its own connection and resolves the peer's name again, so a member whose IP address has
 changed is found at the next attempt. Proxy variables of the environment are ignored. Certificates are read from their
@@ -20,9 +20,10 @@ from typing import Any, Final, NamedTuple, cast
 
 import grpc
 
-from replication.http2.calls import Limits, compiled, tls_context
+from replication.http2.calls import Limits, tls_context
 from replication.http2.client import Channel
 from replication.http2.connecting import host_and_port
+from replication.http2.libraries import HAS_HTTP2
 from replication.peer_aliases import Aliases
 from replication.peer_pems import PeerTls, check_pems, read_pems
 from replication.peer_secret import ClusterSecret, Proof, unproven
@@ -32,6 +33,8 @@ METADATA_BYTES_MAX: Final = 16 * 1024
 """The metadata limit of a call to the server; gRPC's default."""
 UNAUTHENTICATED_MAX: Final = 128
 """Connections, and also calls, that have not proved the secret: two from each of 64 members at the same moment."""
+STREAMS_MAX: Final = 16
+"""Calls on one connection to grpc.aio's server, as in replication/http2/engine.h."""
 SETTLE_SECONDS: Final = 0.02
 """Time for handshakes in progress to finish before their certificates are replaced. They need microseconds."""
 
@@ -65,8 +68,13 @@ class PeerOptions(NamedTuple):
     """Calls that the server runs at one time: four a peer, with 64 members."""
     connections_max: int = 256
     """Connections to the server, as many as calls."""
-    is_compiled: bool = compiled is not None
+    is_compiled: bool = HAS_HTTP2
     """Whether the compiled transport is used instead of grpc.aio."""
+
+    @property
+    def calls_max(self) -> int:
+        """All calls that grpc.aio's server takes. A stranger's call that gives way takes a moment to end."""
+        return self.rpcs_max + 2 * UNAUTHENTICATED_MAX
 
     @property
     def limits(self) -> Limits:
@@ -114,6 +122,12 @@ def server_arguments(options: PeerOptions) -> list[tuple[str, int]]:
         # Longer metadata is the ping of replication/busy_peers. gRPC would delay its refusal by up to a second.
         ("grpc.absolute_max_metadata_size", METADATA_BYTES_MAX),
         ("grpc.http.tarpit", 0),
+        # Peers compress nothing. A stranger could make one megabyte grow to the longest message.
+        ("grpc.compression_enabled_algorithms_bitset", 1 << grpc.Compression.NoCompression),
+        ("grpc.max_concurrent_streams", STREAMS_MAX),
+        # Calls that the event loop has not seen yet. Each may buffer a window, and gRPC would keep 3,000 of them.
+        ("grpc.server.max_pending_requests", options.calls_max),
+        ("grpc.server.max_pending_requests_hard_limit", options.calls_max),
         ("grpc.max_allowed_incoming_connections", options.connections_max),
         # Drop connections that never complete a handshake, since they count against the limit.
         ("grpc.server_handshake_timeout_ms", int(options.keepalive_seconds * 1000)),

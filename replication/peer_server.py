@@ -1,4 +1,4 @@
-"""The gRPC server on the peer port: the compiled one (replication/http2) if that is built, and grpc.aio otherwise.
+"""The gRPC server on the peer port: the compiled one (replication/http2), or that of grpc.aio.
 
 Guarantees: an address in use raises OSError before anything is served, even if another Redan process holds it. With TLS
 every caller must present a certificate from the nodes' CA. Concurrent calls, message sizes and pings are bounded
@@ -18,7 +18,7 @@ from typing import Final
 import grpc
 
 from replication.http2.server import Server
-from replication.peer_channel import UNAUTHENTICATED_MAX, PeerOptions, server_arguments, server_credentials
+from replication.peer_channel import PeerOptions, server_arguments, server_credentials
 from replication.peer_pems import PeerTls
 from replication.peer_servicer import SERVICE, PeerServicer
 
@@ -61,7 +61,7 @@ class PeerServer:
 
         ``addresses`` are the resolved addresses of ``address``, if that is a host name or a list.
         """
-        start = self._start_compiled if self._options.is_compiled else self._start_fallback
+        start = self._start_compiled if self._options.is_compiled else self._start_grpc_aio
         self._server, port = await start(addresses or [self.address])
         self.address = f"{self.address.rpartition(':')[0]}:{port}"
 
@@ -70,12 +70,10 @@ class PeerServer:
         server = Server(methods, self._options, self._tls)
         return server, await server.start(addresses)
 
-    async def _start_fallback(self, addresses: Sequence[str]) -> tuple[grpc.aio.Server, int]:
+    async def _start_grpc_aio(self, addresses: Sequence[str]) -> tuple[grpc.aio.Server, int]:
         options, tls = self._options, self._tls
         credentials = None if tls is None else [await asyncio.to_thread(server_credentials, tls) for _ in addresses]
-        # Twice, because a call that gives way to a new one takes a moment to end.
-        calls_max = options.rpcs_max + 2 * UNAUTHENTICATED_MAX
-        server = grpc.aio.server(options=server_arguments(options), maximum_concurrent_rpcs=calls_max)
+        server = grpc.aio.server(options=server_arguments(options), maximum_concurrent_rpcs=options.calls_max)
         handlers: dict[str, grpc.RpcMethodHandler[bytes, bytes]] = {
             name: grpc.stream_stream_rpc_method_handler(method) for name, method in self._servicer.methods().items()
         }

@@ -18,13 +18,6 @@ def test_harness_does_not_fork_node_when_environment_affects_interpreter(name):
     assert not fork_server.can_fork({**os.environ, name: "no"})
 
 
-def test_a_forked_node_can_run_without_compiled_modules(tmp_path: Path):
-    node = NodeProcess(tmp_path)
-    node.environment["REDAN_COMPILED"] = "no"
-    with node, node.client() as client:
-        assert client.info("server")["redan_hot_path"] == "python"
-
-
 def test_forked_test_nodes_have_their_own_settings_ids_and_exit_codes(tmp_path: Path):
     with ExitStack() as stack:
         nodes = []

@@ -15,8 +15,8 @@ import pytest
 
 from clients.tests.soaks import BUILT, LANGUAGES, STEP, Soak, skip_without, soaks, wait_for_each
 from clients.tests.test_leader_kill import FEW, assert_all_there, assert_coordinated
-from kvservice.grpc.front_server import is_built
 from redan_client import AsyncClient, NotAppliedError, Settings, Tls
+from replication.http2.libraries import HAS_HTTP2
 from tests.harness.cluster_processes import SECRET, ClusterProcesses
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 from tests.harness.sizes import first_in_ci, sized
@@ -69,7 +69,7 @@ class Case(NamedTuple):
 
 TURNED_AWAY: Final = "certificate|alert|reset|closed|pipe|EOF|Unwrap failed"
 """A client that is already writing may find the connection closed before it reads the node's alert."""
-NO_ALERT: Final = "" if is_built() else "|Failed to connect"
+NO_ALERT: Final = "" if HAS_HTTP2 else "|Failed to connect"
 """Without the compiled modules, grpcio's server closes the connection with no alert, so grpc-js reports no cause."""
 REFUSED: Final = {
     "other CA": Case(trusts="foreign", says="verif|issuer|certification path|self.signed"),

@@ -38,7 +38,6 @@ from kvservice.commands.internal.backups import RESTORED
 from kvservice.protocol.encoding import encode_command
 from persistence.data_dir import SALT_BYTES, Meta, write_meta
 from persistence.disk import RealDisk
-from persistence.portable import sync_file
 from persistence.restoring import restoring
 from persistence.snapshot_copy import SnapshotCopy
 from persistence.snapshot_files import snapshot_path
@@ -188,7 +187,7 @@ async def _write_snapshot(
         if not copy.parser.is_finished:
             raise DamageError(f"{snapshot.folder} is truncated or is not a snapshot")
         await file.flush()
-        await asyncio.to_thread(sync_file, file.fileno())
+        await asyncio.to_thread(os.fsync, file.fileno())
 
 
 async def _write_log(

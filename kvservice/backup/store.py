@@ -21,7 +21,6 @@ import aiofiles.os
 
 from kvservice.backup.errors import StoreError, UsageError
 from kvservice.settings.written_text import bare
-from persistence.portable import sync_file
 from persistence.volume import belongs_to_volume
 
 INCOMING: Final = ".incoming"
@@ -99,7 +98,7 @@ class DirectoryStore:
                 async with aiofiles.open(temporary, "wb", opener=open_private) as file:
                     await file.write(content)
                     await file.flush()
-                    await asyncio.to_thread(sync_file, file.fileno())
+                    await asyncio.to_thread(os.fsync, file.fileno())
                 await aiofiles.os.replace(temporary, path)
             except BaseException:
                 with suppress(OSError):
@@ -160,6 +159,6 @@ def _make_folder(folder: Path) -> None:
 def _sync_folder(folder: Path) -> None:
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        sync_file(handle)
+        os.fsync(handle)
     finally:
         os.close(handle)

@@ -3,9 +3,8 @@
 A job is not a process group of its own. It would then have to take the terminal away from the script or pipeline that
 started it, and programs such as `timeout` and `sudo` would still leave the group.
 
-Guarantees: on Linux, a process is found even if its parent has exited, or if it has its own group or session.
-Leaves to the caller: calling ``adopt_orphans`` before the job starts. Other systems give an orphan to init, so it is
-    not found there. A process of another user cannot be signalled.
+Guarantees: a process is found even if its parent has exited, or if it has its own group or session.
+Leaves to the caller: calling ``adopt_orphans`` before the job starts. A process of another user cannot be signalled.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ from __future__ import annotations
 import ctypes
 import os
 import signal
-import subprocess
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from contextlib import suppress
@@ -29,9 +27,8 @@ KILL_SECONDS: Final = 5.0
 
 
 def adopt_orphans() -> None:
-    """Become the parent of every descendant whose own parent exits, if the system can do that."""
-    if prctl := getattr(ctypes.CDLL(None), "prctl", None):
-        prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+    """Become the parent of every descendant whose own parent exits."""
+    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
 def descendants(*, without: Collection[int] = ()) -> list[int]:
@@ -48,13 +45,6 @@ def descendants(*, without: Collection[int] = ()) -> list[int]:
 
 def _parents() -> Iterator[tuple[int, int]]:
     """Yield the id of each process with that of its parent."""
-    try:
-        (PROC / "self" / "stat").read_bytes()
-    except OSError:
-        with subprocess.Popen(["ps", "-A", "-o", "pid=", "-o", "ppid="], stdout=subprocess.PIPE) as ps:
-            rows = [line.split() for line in ps.communicate()[0].splitlines()]
-        yield from ((int(pid), int(parent)) for pid, parent in rows if int(pid) != ps.pid)
-        return
     for name in filter(str.isdigit, os.listdir(PROC)):
         with suppress(OSError, IndexError):  # it has exited meanwhile
             # The program's name is in parentheses, and may contain any character.

@@ -18,10 +18,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from subprocess import DEVNULL, Popen
 from typing import Final, NamedTuple
 
-_OWN_SIGNALS: Final = "KILL STOP TSTP TTIN TTOU CONT CHLD URG WINCH INFO PIPE XFSZ XCPU ABRT BUS FPE ILL SEGV SYS TRAP"
+_OWN_SIGNALS: Final = "KILL STOP TSTP TTIN TTOU CONT CHLD URG WINCH PIPE XFSZ XCPU ABRT BUS FPE ILL SEGV SYS TRAP"
 """They cannot be handled, or do not end a process, or report a fault of the process itself."""
 HANDLED_SIGNALS: Final = frozenset(signal.valid_signals()) - {
-    getattr(signal, f"SIG{name}", 0) for name in _OWN_SIGNALS.split()
+    signal.Signals[f"SIG{name}"] for name in _OWN_SIGNALS.split()
 }
 WITNESS: Final = """
 for number do trap "interrupted=1; printf '$number '" $number; done

@@ -14,6 +14,7 @@ Leaves to the caller: making sure that the other members are gone. Acknowledged 
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -32,7 +33,6 @@ from kvservice.settings.printable import printable
 from persistence.data_dir import DAMAGED, DataDir, read_meta
 from persistence.disk import RealDisk
 from persistence.errors import Damaged, DataDirInUse, DiskFailed, StorageError
-from persistence.portable import sync_file
 from persistence.snapshot import SnapshotReader, newest_valid
 from persistence.snapshot_files import TEMPORARY_SUFFIX
 from persistence.wal import Wal, WalOptions
@@ -182,7 +182,7 @@ def _rebuild(directory: DataDir, disk: RealDisk, cluster_meta: ClusterMeta, last
         temporary = copy.with_suffix(TEMPORARY_SUFFIX)
         shutil.copy(span.snapshot_file, temporary)
         with temporary.open("rb") as file:
-            sync_file(file.fileno())
+            os.fsync(file.fileno())
         disk.rename(temporary, copy)
         disk.fsync_dir(directory.snapshots)
     wal, _ = Wal.open(directory.wal, disk, WalOptions(), salt=directory.salt)

@@ -22,7 +22,7 @@ class Front:
 
     part_ns: int
     defers_held_input: bool
-    unapplied_keys: set[bytes]
+    unapplied_keys: set[bytes] | None
     local_specs: bytes
     answers_pings: bool
     may_queue: bool

@@ -39,10 +39,11 @@ from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import Kind, Routing
 from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
-from persistence.compiled import load
 from redan.kv.v1 import kv_pb2
+from replication.http2.libraries import HAS_HTTP2
 
-_front: Final[Any] = load("kvservice.grpc.front")
+if HAS_HTTP2:
+    from kvservice.grpc import front
 
 SERVICE: Final = kv_pb2.DESCRIPTOR.services_by_name["KVService"]
 GET: Final[MethodDescriptor] = SERVICE.methods_by_name["Get"]
@@ -298,9 +299,8 @@ class FastPath:
         rules = (config.requirepass, config.protected_mode, connections.this_node.permissions.version, level)
         if rules != self._rules:
             self._rules, self._known = rules, object()
-        others: list[Call]
         limits = config.key_bytes_max, config.value_bytes_max, ID_BYTES_MAX
-        gets, sets, sets_once, unverified, others = _front.sort_calls(
+        gets, sets, sets_once, unverified, others = front.sort_calls(
             calls, self._get, self._set, self._known, self._cluster_id, GROWING, *limits
         )
         # These calls go to their servicers this time; later calls with the same credentials take the fast path.

@@ -1,7 +1,6 @@
 """A gRPC server on the compiled front, with the interface of grpc.aio's server, so that the same servicers run on both.
 
-Every call that the fast path does not handle runs its servicer in a task, as with grpc.aio. If the compiled module is
-missing or disabled, grpc.aio itself is the fallback (grpc/server).
+Every call that the fast path does not handle runs its servicer in a task, as with grpc.aio.
 
 Guarantees: deadlines, cancellation and status behave as with grpc.aio. A connection over the limit displaces the
 oldest unauthenticated one, and is closed immediately if there is none.
@@ -30,9 +29,10 @@ from kvservice.security.client_tls import ClientTls
 from kvservice.security.handshakes import Handshakes, secured
 from kvservice.sockets.listening import accept_clients
 from kvservice.state_machine.defects import InternalError
-from persistence.compiled import load
+from replication.http2.libraries import HAS_HTTP2
 
-_front: Final[Any] = load("kvservice.grpc.front")
+if HAS_HTTP2:
+    from kvservice.grpc import front
 
 BACKLOG: Final = 4096
 """The listen backlog."""
@@ -46,11 +46,6 @@ LINGER_SECONDS: Final = 0.5
 """Time for clients to read their last responses at shutdown, after the grace period."""
 
 log = Log("grpc")
-
-
-def is_built() -> bool:
-    """Return whether the compiled front is available."""
-    return _front is not None
 
 
 class CallDetails(NamedTuple):
@@ -77,7 +72,7 @@ class FrontServer:
     """Listens and runs calls."""
 
     def __init__(self, connections_max: int, unauthenticated: UnauthenticatedCalls) -> None:
-        self.front: Any = _front.Front(self._begin, self.find)
+        self.front = front.Front(self._begin, self.find)
         """The compiled part; its limits may be set."""
         self.front.flush_soon = self.flush_soon
         self.front.expire_soon = self._expire_soon
@@ -125,7 +120,7 @@ class FrontServer:
         for listener in listeners:
             listener.listen(BACKLOG)
             accept_clients(listener, self._serve, lambda error: log.warning(Event.ACCEPT_FAILED, error=error))
-        self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)
+        self._ticks = self._loop.call_later(front.TICK_SECONDS, self._tick)
 
     def start_tls(self, listeners: list[socket.socket], tls: ClientTls) -> None:
         """Also serve TLS, on these bound sockets."""
@@ -162,7 +157,7 @@ class FrontServer:
         return self._unauthenticated.accepts(text, address_in(peer), certificate_user)
 
     def _tick(self) -> None:
-        self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)
+        self._ticks = self._loop.call_later(front.TICK_SECONDS, self._tick)
         self.front.tick()
 
     async def stop(self, grace: float | None) -> None:

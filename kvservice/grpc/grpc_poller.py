@@ -1,6 +1,6 @@
 """Configures gRPC's C core through environment variables: poller, logging and DNS resolver.
 
-A node uses that core, through grpc.aio, as the fallback for the compiled transports.
+A node uses that core, through grpc.aio, where the compiled transports are not built.
 
 Poller: the default event engine reads on its own threads, which wake the completion queue's thread, which wakes the
 event loop. The completion queue's own poller needs one wakeup, which shortens every round trip.

@@ -1,6 +1,6 @@
 """The gRPC server for clients: key-value, cluster, shards, backup, migration, repair, health and reflection.
 
-It runs on the compiled front (grpc/front_server), or on grpc.aio if the front is missing or disabled. A grpc.aio server
+It runs on the compiled front (grpc/front_server), or on grpc.aio if the front is not built or is off. A grpc.aio server
 accepts only one call or new stream per event-loop iteration, and an iteration of a busy node runs thousands of
 commands, so several servers share the port. On three nodes with one connection per client, 50 clients make 1,250 unary
 Sets per second with one server, 2,450 with 8, 3,150 with 32 and 3,200 with 64. Of 1,000 streams opened at once, one
@@ -41,7 +41,7 @@ from kvservice.grpc.compare_and_swap import CompareAndSwap
 from kvservice.grpc.convert import UNREAD, ReplyDropped
 from kvservice.grpc.fast_path import FastPath
 from kvservice.grpc.front_context import ending_of
-from kvservice.grpc.front_server import FrontServer, as_server, is_built
+from kvservice.grpc.front_server import FrontServer, as_server
 from kvservice.grpc.hash_expiry import HashExpiryCalls
 from kvservice.grpc.hashes import HashCalls
 from kvservice.grpc.health import HealthService, NodeHealth
@@ -63,6 +63,8 @@ from kvservice.sockets.open_files import grpc_connections_max
 from redan.backup.v1 import backup_pb2
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
+from replication.http2.libraries import HAS_HTTP2
+from replication.peer_channel import METADATA_BYTES_MAX
 from replication.peer_server import open_port
 
 if TYPE_CHECKING:
@@ -74,6 +76,11 @@ CONNECTIONS_A_SERVER: Final = 32
 """The minimum connection limit per server. The spread is uneven, so a low open-file limit means fewer servers."""
 HANDSHAKE_MS: Final = 20_000
 """A client that connects and sends nothing is disconnected after this time."""
+STREAMS_MAX: Final = 1000
+"""Calls on one connection to grpc.aio, as in grpc/front.pyx. A client's library queues the others."""
+IDLE_MS: Final = 300_000
+"""grpc.aio closes a connection that has had no call for this long, because it cannot tell which ones have
+authenticated. A client's library connects again at its next call."""
 STOP_SECONDS: Final = 2.0
 """The grace period for running calls at shutdown."""
 REFLECTION_V1: Final = "grpc.reflection.v1.ServerReflection"
@@ -82,13 +89,16 @@ log = Log("grpc")
 
 
 def options(config: Config, connections_max: int) -> list[tuple[str, int]]:
-    """Return the options of the server."""
+    """Return the options of a grpc.aio server."""
     return [
         ("grpc.so_reuseport", 1),
         ("grpc.max_receive_message_length", config.grpc_max_message_bytes),
         ("grpc.max_send_message_length", config.grpc_max_message_bytes),
         ("grpc.max_allowed_incoming_connections", connections_max),
         ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
+        ("grpc.max_connection_idle_ms", IDLE_MS),
+        ("grpc.max_concurrent_streams", STREAMS_MAX),
+        ("grpc.absolute_max_metadata_size", METADATA_BYTES_MAX),
         # Otherwise the window of every stream grows to megabytes, which arrive before the node asks for them.
         ("grpc.http2.bdp_probe", 0),
         ("grpc.keepalive_time_ms", 60_000),
@@ -146,7 +156,7 @@ class ApiServer:
         def register(server: grpc.aio.Server) -> None:
             self._register_all(server, backend, key_value, change_feed, cluster)
 
-        served_by = self._replica.this_node.grpc_server = "compiled" if config.grpc_front and is_built() else "grpc.aio"
+        served_by = self._replica.this_node.grpc_server = "compiled" if config.grpc_front and HAS_HTTP2 else "grpc.aio"
         if served_by == "grpc.aio":
             _check_certificates_are_read(config)
         port = await (self._start_front(register) if served_by == "compiled" else self._start_servers(register))
@@ -446,5 +456,5 @@ def _check_certificates_are_read(config: Config) -> None:
     if config.grpc_tls_addr and config.tls_auth_clients_user == "CN" and config.tls_auth_clients == "optional":
         raise OSError(
             "tls_auth_clients_user needs the certificates of clients, and grpc.aio asks for no optional ones: set "
-            "tls_auth_clients to yes, or use the compiled modules with grpc_front"
+            "tls_auth_clients to yes, or use the compiled server (grpc_front)"
         )

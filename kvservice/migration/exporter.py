@@ -33,7 +33,6 @@ from kvservice.migration.shard_targets import Layout, holding, layout_of
 from kvservice.migration.target import Target
 from kvservice.rdb.versions import REDIS_7_4, REDIS_8_8, VALKEY_9
 from kvservice.state_machine.shard_plan import HOME
-from persistence.portable import sync_file
 from persistence.snapshot_copy import SnapshotParser
 
 LOADED_BY: Final = {
@@ -87,7 +86,7 @@ def write_file(
             file.seek(0, os.SEEK_END)
             commands.seek(0)
             copyfileobj(commands, file)
-        sync_file(handle)
+        os.fsync(handle)
         os.replace(name, path)
     except BackupError as error:
         raise MigrationError(str(error)) from None

@@ -30,8 +30,7 @@ from kvservice.protocol.redis_version import redis_version
 from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD
 from kvservice.structures.id_map import blocks_without_digest
-from persistence.compiled import implementation
-from persistence.portable import MULTIPLEXING_API, THREAD_USAGE
+from persistence.portable import THREAD_USAGE
 
 
 class Figure(NamedTuple):
@@ -103,9 +102,8 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("os", lambda _: f"{platform.system()} {platform.release()} {platform.machine()}"),
         Figure("arch_bits", lambda _: 64 if sys.maxsize > 1 << 32 else 32),
         *_always("POSIX clock_gettime", "monotonic_clock"),
-        *_always(MULTIPLEXING_API, "multiplexing_api"),
+        *_always("epoll", "multiplexing_api"),
         Figure("python_version", lambda _: platform.python_version()),
-        Figure("redan_hot_path", lambda _: implementation()),
         Figure("redan_grpc_server", lambda r: r.node.grpc_server),
         Figure("process_id", lambda _: os.getpid()),
         *_always("no", "process_supervised"),

@@ -4,7 +4,7 @@ By default glibc changes its thresholds as it goes. A block above the mmap thres
 costs more than the copy itself: with a threshold below the size of a log entry, writes of 100 KB take twice the
 processor time. Smaller blocks are on the heap, whose gaps are returned only by ``give_back`` (process/lazy_freeing).
 
-Guarantees: harmless where the C library has no such settings (musl, macOS).
+Guarantees: harmless where the C library has no such settings, as in musl.
 Reference: mallopt(3), malloc_trim(3).
 """
 

@@ -45,10 +45,10 @@ class Event(StrEnum):
         return event
 
     NODE_STARTING = "node_starting", "The process has read its settings and is starting."
-    COMPILED_MODULES_MISSING = (
-        "compiled_modules_missing",
-        "Slower Python code is used instead of these compiled `modules`. Install a C compiler and the headers that "
-        "[node.md](node.md#build-requirements) lists, then install Redan again. `REDAN_COMPILED=no` turns it off.",
+    USING_GRPC_AIO = (
+        "using_grpc_aio",
+        "grpc.aio serves gRPC clients and peers, for this `reason`. It is slower, and has "
+        "[weaker limits](../../SECURITY.md#grpc-port) for strangers. `advice` names the packages to install.",
     )
     TIMEOUTS_CONFLICT = "timeouts_conflict", "The configured timeouts weaken a guarantee; `advice` says what to change."
     NODE_READY = "node_ready", "The node is ready to serve clients."

@@ -1,4 +1,4 @@
-"""The event loop of a node: uvloop's, with a workaround for grpc.aio, the fallback of the compiled transports.
+"""The event loop of a node: uvloop's, with a workaround for grpc.aio.
 
 The polling thread of grpc.aio writes one byte to a socket for each event. Its callback on the event loop handles all
 waiting events, but reads only one byte. While a long command makes the loop's iterations slow, the bytes pile up until

@@ -76,12 +76,12 @@ from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
 from kvservice.shards.shards import Shards
 from kvservice.snapshots.scheduler import EVENT_LOOP
-from persistence.compiled import implementation, missing_modules
 from persistence.data_dir import DataDir
 from persistence.disk import SPARE_FILES, RealDisk
 from persistence.errors import StorageError
 from persistence.portable import resident_bytes
 from persistence.reserve import Reserve
+from replication.http2 import libraries
 from replication.node import no_crash
 from replication.ports import CrashPoint
 from replication.wiring import placeholders_of
@@ -171,7 +171,9 @@ class Server:
         systemd.start_watchdog(self.loop)
         for number in STOP_SIGNALS:
             self.loop.add_signal_handler(number, self._stop.set)
-        log.info(Event.NODE_STARTING, pid=os.getpid(), data_dir=str(self.config.data_dir), hot_path=implementation())
+        log.info(Event.NODE_STARTING, pid=os.getpid(), data_dir=str(self.config.data_dir))
+        if not libraries.HAS_HTTP2:
+            log.warning(Event.USING_GRPC_AIO, reason=libraries.PROBLEM, advice=libraries.REMEDY)
         check_timeouts(self.config)
         self.disk.reserve = Reserve(self.config.data_dir)
         directory, is_unreadable = open_directory(self.config, self.disk)
@@ -367,12 +369,6 @@ class Server:
         self.user_files.begin_serving()
         self.is_started = True
         self.claims.watch(self.parts.members.cluster_id)
-        # Some modules are loaded only when the ports and the log are opened.
-        if missing := missing_modules():
-            advice = (
-                "slower Python code is used; install a C compiler and the headers of docs/guides/run.md, and reinstall"
-            )
-            log.warning(Event.COMPILED_MODULES_MISSING, modules=missing, advice=advice)
         # Do not wait for a leader: `systemctl start` would hang until a majority runs.
         systemd.notify("READY=1")
         gc_policy.settle()

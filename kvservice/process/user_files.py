@@ -50,7 +50,6 @@ from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
 from persistence.data_dir import USERS_COPY
 from persistence.disk import RealDisk
 from persistence.errors import StorageError
-from persistence.portable import sync_file
 from replication.feature_level import LEVEL_6, NEWEST_LEVEL
 
 ONLY_DEFAULT: Final = {DEFAULT: DEFAULT_RULES}
@@ -468,7 +467,7 @@ async def _replace(path: Path, content: bytes) -> None:
         with open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             file.write(content)
             file.flush()
-            sync_file(file.fileno())
+            os.fsync(file.fileno())
 
     # In one call, because a task that is cancelled while aiofiles opens a file leaves it open.
     await asyncio.to_thread(write)

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvservice.settings.config import Config
 from kvservice.settings.sources import ConfigError, Loaded
-from persistence.compiled import load
+from replication.http2.libraries import HAS_HTTP2, REMEDY
 from replication.peer_pems import PeerTls, PemUnusable, check_pems
 
 _OF_PEERS: Final[Mapping[str, str]] = {
@@ -34,9 +34,9 @@ def peer_tls(config: Config) -> PeerTls | None:
 def check_certificates(loaded: Loaded) -> None:
     """Raise ConfigError if a certificate that was named cannot be used. Blocks on files."""
     config = loaded.config
-    if config.peer_tls_optional and load("replication.http2.compiled") is None:
+    if config.peer_tls_optional and not HAS_HTTP2:
         text = (
-            "without the compiled modules a node cannot serve TLS and plain text on one port; build them, or stop "
+            f"grpc.aio cannot serve TLS and plain text on one port; {REMEDY}, or stop "
             "all nodes to turn TLS between them on or off"
         )
         raise ConfigError([f"{loaded.places['peer_tls_optional']}: {text}"])

@@ -189,9 +189,9 @@ async def _ready(watched: socket.socket, *, to_write: bool = False) -> None:
 
 
 def _has_hung_up(connected: socket.socket) -> bool:
-    """Return whether a client has closed the connection, although its input is unread. Only Linux reports a FIN."""
+    """Return whether a client has closed the connection, although its input is unread."""
     poller = select.poll()
-    poller.register(connected, getattr(select, "POLLRDHUP", select.POLLHUP))
+    poller.register(connected, select.POLLRDHUP)
     return bool(poller.poll(0))
 
 

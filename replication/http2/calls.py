@@ -14,15 +14,15 @@ from binascii import Error as NotBase64
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple
 
 import grpc
 
-from persistence.compiled import load
+from replication.http2.libraries import HAS_HTTP2
 from replication.peer_pems import PeerTls, read_pems
 
-compiled: Final[Any] = load("replication.http2.compiled")
-"""None if the module was not built or is not wanted."""
+if HAS_HTTP2:
+    from replication.http2 import compiled
 
 CONTENT_TYPE: Final = (b"content-type", b"application/grpc")
 BINARY: Final = "-bin"
@@ -39,41 +39,11 @@ class Limits(NamedTuple):
     keepalive_seconds: float
 
 
-class Stream(Protocol):
-    """The interface of the compiled ``Stream``, which documents it (compiled.pyx)."""
-
-    on_news: Callable[[], None] | None
-    has_headers: bool
-    is_input_ended: bool
-    is_closed: bool
-    is_sending: bool
-    error_code: int
-    message_bytes_max: int
-
-    def headers(self) -> list[tuple[bytes, bytes]]:
-        """Return the headers and trailers that have arrived."""
-
-    def take(self) -> bytes | None:
-        """Return the next message; None if it is not complete."""
-
-    def write(self, message: bytes) -> None:
-        """Send a message."""
-
-    def respond(self, headers: Headers, has_body: bool) -> None:
-        """Send a server's headers."""
-
-    def end(self, trailers: Headers = ()) -> None:
-        """End this side."""
-
-    def cancel(self) -> None:
-        """Reset the stream."""
-
-
 class CallSide:
     """One side of a call."""
 
     def __init__(self) -> None:
-        self.stream: Stream | None = None
+        self.stream: compiled.Stream | None = None
         """None until a client has connected."""
         self._changed = asyncio.Event()
         self.on_news: Callable[[], None] = self._changed.set
@@ -120,7 +90,7 @@ def headers_of(metadata: Iterable[tuple[str, str | bytes]]) -> Headers:
     )
 
 
-def metadata_of(stream: Stream) -> Metadata:
+def metadata_of(stream: compiled.Stream) -> Metadata:
     """Return the headers of a stream as metadata. A binary value that is not base64 is left out."""
     metadata: list[tuple[str, str | bytes]] = []
     for raw_name, value in stream.headers():
@@ -133,11 +103,11 @@ def metadata_of(stream: Stream) -> Metadata:
     return tuple(metadata)
 
 
-def tls_context(tls: PeerTls) -> object:
+def tls_context(tls: PeerTls) -> compiled.TlsContext:
     """Return the TLS context for the files as they are now. Blocks on files. Raise OSError."""
     return _context_of(*read_pems(tls))
 
 
 @lru_cache(maxsize=1)
-def _context_of(key: bytes, certificate: bytes, authority: bytes) -> object:
+def _context_of(key: bytes, certificate: bytes, authority: bytes) -> compiled.TlsContext:
     return compiled.TlsContext(key, certificate, authority)

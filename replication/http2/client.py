@@ -20,8 +20,12 @@ from urllib.parse import unquote
 
 import grpc
 
-from replication.http2.calls import CONTENT_TYPE, CallSide, Limits, Metadata, Stream, compiled, headers_of, metadata_of
+from replication.http2.calls import CONTENT_TYPE, CallSide, Limits, Metadata, headers_of, metadata_of
 from replication.http2.connecting import connect, host_and_port
+from replication.http2.libraries import HAS_HTTP2
+
+if HAS_HTTP2:
+    from replication.http2 import compiled
 
 STATUS_BY_NUMBER: Final = {str(code.value[0]): code for code in grpc.StatusCode}
 STATUS_BY_RESET: Final = {
@@ -38,13 +42,19 @@ class Channel:
     """One connection to ``host:port``."""
 
     def __init__(
-        self, address: str, limits: Limits, tls: object | None, *, via: str = "", is_tls_optional: bool = False
+        self,
+        address: str,
+        limits: Limits,
+        tls: compiled.TlsContext | None,
+        *,
+        via: str = "",
+        is_tls_optional: bool = False,
     ) -> None:
         # via: where to connect, if not to ``address``, whose host the certificate must name in any case.
         self._address = address
         self._via = via or address
         self._scheme = b"http" if tls is None else b"https"
-        self._connection: Any = None
+        self._connection: compiled.Connection | None = None
         self._problem = ""
         """Why there is no connection, once that is final."""
         self._tls_problem = ""
@@ -53,11 +63,11 @@ class Channel:
         """Begins each call that was made while connecting; None afterwards."""
         self._connecting = asyncio.get_running_loop().create_task(self._connect(limits, tls, is_tls_optional))
 
-    async def _connect(self, limits: Limits, tls: object | None, is_tls_optional: bool) -> None:
+    async def _connect(self, limits: Limits, tls: compiled.TlsContext | None, is_tls_optional: bool) -> None:
         try:
-            await self._open(limits, tls)
-            if is_tls_optional and not await self._is_answered():
-                self._connection.close()
+            connection = await self._open(limits, tls)
+            if is_tls_optional and not await self._is_answered(connection):
+                connection.close()
                 self._tls_problem, self._connection, self._scheme = self.problem, None, b"http"
                 await self._open(limits, None)
         except OSError as error:
@@ -65,17 +75,18 @@ class Channel:
         finally:
             self._begin_waiting_calls()
 
-    async def _open(self, limits: Limits, tls: object | None) -> None:
+    async def _open(self, limits: Limits, tls: compiled.TlsContext | None) -> compiled.Connection:
         host, _ = host_and_port(self._address)
         with await connect(*host_and_port(self._via)) as connected:
             self._connection = compiled.Connection(connected, tls, host, limits)
+        return self._connection
 
-    async def _is_answered(self) -> bool:
+    async def _is_answered(self, connection: compiled.Connection) -> bool:
         """Return whether the server answers a call. With TLS 1.3 it rejects a certificate only after the handshake."""
         call = Call(self, None)
         self._begin(call, NO_METHOD, b"", ())
         await call.code()
-        return bool(self._connection.is_established)
+        return connection.is_established
 
     def _begin_waiting_calls(self) -> None:
         waiting, self._waiting = self._waiting, None
@@ -145,7 +156,7 @@ class Call(CallSide):
                 timeout_seconds, self._end, grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded"
             )
 
-    def begin(self, stream: Stream | None, request: bytes | None) -> None:
+    def begin(self, stream: compiled.Stream | None, request: bytes | None) -> None:
         """Take the stream that the channel has opened, if it could, and send the request of a unary call."""
         if stream is None:
             self._end(grpc.StatusCode.UNAVAILABLE, self._channel.problem or "the connection takes no more calls")
@@ -165,7 +176,7 @@ class Call(CallSide):
         else:
             self.on_news()
 
-    def _status_of(self, stream: Stream) -> tuple[grpc.StatusCode, str]:
+    def _status_of(self, stream: compiled.Stream) -> tuple[grpc.StatusCode, str]:
         if stream.is_input_ended:
             fields = dict(metadata_of(stream))
             if (number := fields.get("grpc-status")) is None:

@@ -29,16 +29,18 @@ from replication.http2.calls import (
     CONTENT_TYPE,
     CallSide,
     Metadata,
-    Stream,
-    compiled,
     headers_of,
     metadata_of,
     tls_context,
 )
 from replication.http2.connecting import host_and_port
+from replication.http2.libraries import HAS_HTTP2
 from replication.peer_channel import UNAUTHENTICATED_MAX, PeerOptions
 from replication.peer_pems import PeerTls, check_pems
 from replication.unauthenticated import Unauthenticated
+
+if HAS_HTTP2:
+    from replication.http2 import compiled
 
 BACKLOG: Final = 1024
 ACCEPT_AGAIN_SECONDS: Final = 0.1
@@ -62,15 +64,15 @@ class Server:
         self._methods = methods
         self._limits = options.limits
         self._tls = tls
-        self._context: object | None = None
+        self._context: compiled.TlsContext | None = None
         self._calls_max = options.rpcs_max
         self._connections_max = options.connections_max
         self._loop = asyncio.get_running_loop()
         self._listeners: list[socket.socket] = []
         self._arriving: set[asyncio.Task[object]] = set()
         """A task for each accepted connection that waits for its first byte or for the PEM files."""
-        self._connections: set[Any] = set()
-        self._authenticated: set[Any] = set()
+        self._connections: set[compiled.Connection] = set()
+        self._authenticated: set[compiled.Connection] = set()
         self._unauthenticated: Unauthenticated[Callable[[], object]] = Unauthenticated(
             lambda close: close(), options.greeting_seconds_max
         )
@@ -148,7 +150,7 @@ class Server:
         room = min(UNAUTHENTICATED_MAX, self._connections_max - len(self._authenticated))
         self._unauthenticated.add(close, address[0], room)
 
-    async def _context_for(self, connected: socket.socket, tls: PeerTls) -> object | None:
+    async def _context_for(self, connected: socket.socket, tls: PeerTls) -> compiled.TlsContext | None:
         """Return the TLS context of a new connection; None if it may and does use plain text. Raise OSError."""
         if tls.is_optional:
             async with asyncio.timeout(self._limits.keepalive_seconds):
@@ -165,7 +167,7 @@ class Server:
             if self._listeners:
                 self._serve(connected, address, tls)
 
-    def _serve(self, connected: socket.socket, address: tuple[str, int], tls: object | None) -> None:
+    def _serve(self, connected: socket.socket, address: tuple[str, int], tls: compiled.TlsContext | None) -> None:
         with connected, suppress(OSError):
             connected.setblocking(False)
             set_no_delay(connected)
@@ -175,14 +177,14 @@ class Server:
             self._connections.add(connection)
             self._add_unauthenticated(connection.close, address)
 
-    def _closed(self, connection: Any) -> None:
+    def _closed(self, connection: compiled.Connection) -> None:
         self._connections.discard(connection)
         self._authenticated.discard(connection)
         self._unauthenticated.discard(connection.close)
 
     # -- calls
 
-    def _begin(self, connection: Any, peer: str, stream: Stream) -> None:
+    def _begin(self, connection: compiled.Connection, peer: str, stream: compiled.Stream) -> None:
         stream.message_bytes_max = UNAUTHENTICATED_MESSAGE_BYTES_MAX
         context = Context(stream, peer, partial(self._admit, connection))
         path = str(dict(context.invocation_metadata()).get(":path"))
@@ -195,7 +197,7 @@ class Server:
             self._calls.add(task)
             task.add_done_callback(self._calls.discard)
 
-    def _admit(self, connection: Any, context: Context) -> bool:
+    def _admit(self, connection: compiled.Connection, context: Context) -> bool:
         if len(self._admitted) >= self._calls_max:
             return False
         self._admitted.add(context)
@@ -224,9 +226,9 @@ class Server:
 class Context(CallSide):
     """The server's side of a call."""
 
-    stream: Stream
+    stream: compiled.Stream
 
-    def __init__(self, stream: Stream, peer: str, admit: Callable[[Context], bool]) -> None:
+    def __init__(self, stream: compiled.Stream, peer: str, admit: Callable[[Context], bool]) -> None:
         super().__init__()
         self.stream = stream
         self.task: asyncio.Task[None] | None = None

@@ -20,21 +20,21 @@ from tests.checkers.shards import UNFIT_FAULTS
 # Some checkers cannot run with shards. Every other setup has none, so that each checker runs within two rounds.
 SETUPS: dict[str, dict] = {
     "default": {},
-    "shards": {"shards": 3, "uncompiled_nodes": 1},
+    "shards": {"shards": 3, "grpc_aio_nodes": 1},
     "lease": {"read_mode": "lease"},
     "shards-of-five": {"shards": 2, "nodes": 5},
-    "tls": {"tls": True, "nodes": 5, "uncompiled_nodes": 2},
+    "tls": {"tls": True, "nodes": 5, "grpc_aio_nodes": 2},
     "shards-in-upgrade": {"shards": 2, "released_nodes": 1},
 }
 FOLLOWER_LEASE_SETUPS: dict[str, dict] = {
     f"{FOLLOWER_LEASE}{suffix}": {"read_mode": FOLLOWER_LEASE, **settings}
     for suffix, settings in {
         "": {},
-        "-five": {"tls": True, "nodes": 5, "uncompiled_nodes": 2},
-        "-shards": {"shards": 2, "uncompiled_nodes": 1},
+        "-five": {"tls": True, "nodes": 5, "grpc_aio_nodes": 2},
+        "-shards": {"shards": 2, "grpc_aio_nodes": 1},
         "-switching": {"switches_read_mode": True, "local_share_min": 0},
         "-upgrade": {"released_nodes": 2, "local_share_min": 0},
-        "-clocks": {"uncompiled_nodes": 1},
+        "-clocks": {"grpc_aio_nodes": 1},
     }.items()
 }
 ALL_SETUPS = SETUPS | FOLLOWER_LEASE_SETUPS

@@ -21,6 +21,7 @@ from tests.checkers.plan import FOLLOWER_LEASE, Plan
 from tests.checkers.resp import HOST, REPLY_TIMEOUT_S, Connection, ErrorReply
 from tests.checkers.tools import HISTORIES
 from tests.harness.certificates import authority, certificate
+from tests.harness.grpc_aio import ON_GRPC_AIO
 from tests.released.programs import released_program
 from tests.released.releases import LATEST
 
@@ -95,7 +96,7 @@ class Node:
         self.clock_path = folder / f"{name}.clock"
         self.clock_path.write_bytes(struct.pack("q", 0))
         self.cluster_flags: list[str] = []
-        self.is_compiled = True
+        self.is_on_grpc_aio = False
         self.is_released = False
         """Whether it runs the last release instead of the installed program."""
         self.planted_bug = ""
@@ -214,7 +215,7 @@ class Cluster:
     def found(self) -> None:
         for number in range(self.plan.nodes):
             self.nodes.append(node := self.new_node())
-            node.is_compiled = number >= self.plan.uncompiled_nodes
+            node.is_on_grpc_aio = number < self.plan.grpc_aio_nodes
             node.is_released = number < self.plan.released_nodes
         members = ",".join(f"{node.name}={self.peer_address(node)}" for node in self.nodes)
         for node in self.nodes:
@@ -238,8 +239,8 @@ class Cluster:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("REDAN_")}
         environment["PYTHONFAULTHANDLER"] = "1"
         environment["REQUEST_IDS_MAX"] = str(self.plan.request_ids_max)
-        if not node.is_compiled:
-            environment["REDAN_COMPILED"] = "no"
+        if node.is_on_grpc_aio:
+            environment |= ON_GRPC_AIO
         if node.is_released:
             code, variables, _level = released_program(LATEST)
             environment |= {**variables, "PYTHONPATH": f"{code}{os.pathsep}{variables['PYTHONPATH']}"}

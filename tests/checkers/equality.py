@@ -168,10 +168,6 @@ class Equality(Checker):
         cluster.nodes[0].call("SAVE")
         cluster.restart_all()
         self._compare("after kill -9", cluster.nodes)
-        for node in cluster.nodes:
-            node.is_compiled = not node.is_compiled
-        cluster.restart_all()
-        self._compare("with the other modules", cluster.nodes)
         self._compare("after a restore", [restored := self._restore_backup()])
         restored.kill()
 

@@ -265,7 +265,7 @@ class Injector:
         """Let a new node join, give it a vote, and remove an old one. Sometimes a node is killed in between."""
         cluster = self.cluster
         cluster.nodes.append(new := cluster.new_node())
-        new.is_compiled = old.is_compiled
+        new.is_on_grpc_aio = old.is_on_grpc_aio
         self._point_at_members(new)
         cluster.start(new)
         cluster.wait_until_serves(new)

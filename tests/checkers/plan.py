@@ -32,8 +32,8 @@ class Plan:
     """With follower-lease, more than this share of all reads must be local, and some at followers."""
     tls: bool = False
     """Mutual TLS between the nodes, and for the clients of the checker."""
-    uncompiled_nodes: int = 0
-    """So many nodes run without the compiled modules."""
+    grpc_aio_nodes: int = 0
+    """So many nodes run on grpc.aio, as if they were built without nghttp2 and OpenSSL."""
     released_nodes: int = 0
     """So many nodes of each shard run the last release, which keeps the cluster at its feature level."""
     planted_bug: str = ""
@@ -57,7 +57,7 @@ class Plan:
         settings += ["other modes after restarts"] * self.switches_read_mode
         settings += [f"{self.shards} shards"] * (self.shards > 1)
         settings += ["TLS"] * self.tls + ["skewed clocks"] * (not self.clocks_are_right)
-        settings += [f"{self.uncompiled_nodes} without compiled modules"] * bool(self.uncompiled_nodes)
+        settings += [f"{self.grpc_aio_nodes} on grpc.aio"] * bool(self.grpc_aio_nodes)
         settings += [f"{self.released_nodes} of the last release"] * bool(self.released_nodes)
         return f"{self.checker} ({', '.join(settings)}), seed {self.seed}"
 

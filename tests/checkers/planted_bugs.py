@@ -1,11 +1,11 @@
 """Bugs that start_node.py plants in a node before it starts, to show that the checkers find them.
 
-Only nodes run this file, so it may import the product. Bugs in the functions of commands need nodes
-without the compiled modules, which would bypass them.
+Only nodes run this file, so it may import the product.
 """
 
 import itertools
 import sys
+from types import SimpleNamespace
 
 from kvservice.protocol.table import CommandSpec
 
@@ -22,6 +22,27 @@ def _replace_commands(**replacements) -> None:
         finish_spec(spec)
 
     CommandSpec.__post_init__ = finish_changed_spec
+
+
+def _run_commands_by_their_functions() -> None:
+    """Keep compiled code from running common commands itself, past a bug. Call it after ``_replace_commands``."""
+    from kvservice.commands import fast_cases
+
+    assert "kvservice.node.commands.registry" not in sys.modules
+    fast_cases.with_fast_cases = lambda spec: spec
+
+    from kvservice.gateway.connection import Connection
+    from kvservice.state_machine.machine import Machine
+
+    Connection.fast_path_protocol = lambda _connection: 0
+    initialize = Machine.__init__
+
+    def initialize_without_replayer(machine, *arguments, **options):
+        initialize(machine, *arguments, **options)
+        assert machine._replayer
+        machine._replayer = SimpleNamespace(run=lambda _payload, start, db: (start, db))
+
+    Machine.__init__ = initialize_without_replayer
 
 
 def _lose_or_repeat(reply_if_lost):
@@ -49,6 +70,7 @@ def writes_go_wrong() -> None:
         mset=lambda run, context, args: run(context, args[:-2]),
         set=lambda run, context, args: run(context, [*args[:-1], b"2000"] if b"PX" in args else args),
     )
+    _run_commands_by_their_functions()
 
 
 def reads_join_proposed_entries() -> None:
@@ -175,6 +197,7 @@ def one_node_diverges() -> None:
     """The node n2 stores something else than the others, and says so in its replies."""
     if "n2" in sys.argv:
         _replace_commands(rpush=lambda run, context, args: run(context, [*args, args[-1]]))
+        _run_commands_by_their_functions()
 
 
 def tracking_remembers_one_key_of_a_command() -> None:

@@ -50,7 +50,7 @@ def test_linearizability_checker_detects_lost_repeated_and_partial_writes(failed
     at_the_end = {"lost write", "write applied twice"}
     at_the_end |= {f"{name} {what} elements" for name in ("stream", "reliable queue") for what in ("loses", "repeats")}
     bug = "writes_go_wrong"
-    failed_run("histories", planted_bug=bug, uncompiled_nodes=3, until_found=at_once, at_the_end=at_the_end, seconds=5)
+    failed_run("histories", planted_bug=bug, until_found=at_once, at_the_end=at_the_end, seconds=5)
 
 
 def test_linearizability_checker_detects_queries_of_a_stale_index(failed_run):
@@ -115,7 +115,7 @@ def test_retry_checker_detects_resent_read_that_sees_a_later_write(failed_run):
 
 def test_consistency_check_fails_when_a_node_logs_that_its_data_has_diverged(failed_run):
     bug = "one_node_diverges"
-    report = failed_run("coordination", planted_bug=bug, uncompiled_nodes=3, until_found={DEFECT_IN_LOG}, seconds=0)
+    report = failed_run("coordination", planted_bug=bug, until_found={DEFECT_IN_LOG}, seconds=0)
     assert any("state_diverged" in defect for defect in report.defects)
 
 
@@ -125,4 +125,4 @@ def test_consistency_checker_detects_missing_reply_on_shared_connection(failed_r
 
 def test_consistency_checker_detects_lost_and_repeated_writes_on_shared_connection(failed_run):
     kinds = {"wrong reply", "lost write", "write applied twice"}
-    failed_run("shared-connections", planted_bug="writes_go_wrong", uncompiled_nodes=3, at_the_end=kinds)
+    failed_run("shared-connections", planted_bug="writes_go_wrong", at_the_end=kinds)

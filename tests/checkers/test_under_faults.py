@@ -53,11 +53,11 @@ def test_read_sent_while_earlier_reply_is_delayed_is_not_stale_when_leader_pause
 @pytest.mark.nightly
 def test_random_pipelines_return_same_replies_as_redis_under_faults():
     faults = ("transfer", "restart-leader", "reset-links")
-    assert_passes(Plan("redis-comparison", 12, faults, seed=3, uncompiled_nodes=1), tools.REDIS_SERVER)
+    assert_passes(Plan("redis-comparison", 12, faults, seed=3, grpc_aio_nodes=1), tools.REDIS_SERVER)
 
 
 def test_replicas_are_equal_after_restarts_and_a_restore():
-    assert_passes(Plan("equality", 10, ("restart-follower", "kill-leader", "wipe"), seed=4, uncompiled_nodes=1))
+    assert_passes(Plan("equality", 10, ("restart-follower", "kill-leader", "wipe"), seed=4, grpc_aio_nodes=1))
 
 
 @pytest.mark.nightly

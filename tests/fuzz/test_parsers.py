@@ -44,7 +44,7 @@ from tests.harness.module_answers import MODULES
 from tests.harness.scripts import steps_of
 from tests.kvservice.commands.payloads import RECORDED as PAYLOADS
 from tests.kvservice.dispatch.api_clients import ApiClients
-from tests.kvservice.gateway import test_front_against_fallback
+from tests.kvservice.gateway import test_front_against_general_path
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.grpc import test_fast_path, test_field_counts
 from tests.kvservice.migration.servers import RECORDED as FILES
@@ -89,7 +89,7 @@ def test_fuzzed_resp_input_gets_same_replies_from_compiled_and_python_servers():
     names = {"s": "s", "l": "l", "z": "z", "h": "h", "n": 7}
     lines = [
         line.format(**names).encode().split()
-        for line in (*test_front_against_fallback.WRITES, *test_front_against_fallback.READS)
+        for line in (*test_front_against_general_path.WRITES, *test_front_against_general_path.READS)
     ]
     inputs = [encode_commands(lines[at : at + count]) for at in range(len(lines)) for count in (1, 3)]
     inputs += [encode_commands([[b"MULTI"], line, [b"EXEC"]]) for line in lines]

@@ -22,9 +22,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
 from contextlib import suppress
-from functools import cache
 from itertools import cycle
 from pathlib import Path
 from typing import Final
@@ -38,7 +36,7 @@ _ENVIRONMENT: Final = dict(os.environ)
 
 
 def _network_namespace() -> str | None:
-    """Return this thread's network namespace, which its child processes inherit; None on systems other than Linux."""
+    """Return this thread's network namespace, which its child processes inherit; None without /proc."""
     with suppress(OSError):
         return os.readlink("/proc/thread-self/ns/net")
     return None
@@ -64,7 +62,7 @@ class ForkedNode:
 
     def __init__(self, arguments: list[str], environment: dict[str, str], log_path: Path) -> None:
         with _lock:
-            server = next(_servers(environment.get("REDAN_COMPILED", "yes")))
+            server = next(_servers)
             self.pid = server.fork([arguments, environment, str(log_path.absolute())])
         self.returncode: int | None = None
         self._reaping = threading.Lock()
@@ -97,14 +95,13 @@ class ForkedNode:
 class _Server:
     """A process that runs ``_serve``; it starts at the first request."""
 
-    def __init__(self, compiled: str) -> None:
-        self._environment = _ENVIRONMENT | {"REDAN_COMPILED": compiled}
+    def __init__(self) -> None:
         self._process: subprocess.Popen[str] | None = None
 
     def fork(self, request: list[object]) -> int:
         if self._process is None or self._process.poll() is not None:
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-            self._process = subprocess.Popen([sys.executable, "-m", __name__], cwd=ROOT, env=self._environment, **pipes)
+            self._process = subprocess.Popen([sys.executable, "-m", __name__], cwd=ROOT, env=_ENVIRONMENT, **pipes)
             atexit.register(self._process.communicate)
         # The node is double-forked. As a subreaper, this process becomes its parent when the middle process exits.
         prctl = ctypes.CDLL(None).prctl
@@ -122,12 +119,7 @@ class _Server:
 
 
 _lock: Final = threading.Lock()
-
-
-@cache
-def _servers(compiled: str) -> Iterator[_Server]:
-    """Return the fork servers for one value of REDAN_COMPILED, which decides what they import."""
-    return cycle([_Server(compiled) for _ in range(SERVERS)])
+_servers: Final = cycle([_Server() for _ in range(SERVERS)])
 
 
 def _serve() -> list | None:

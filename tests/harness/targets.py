@@ -48,7 +48,6 @@ MARKED_PATHS: Final = {
         "tests/system/test_shard_monitoring.py",
         "tests/system/test_slow_writes.py",
         "tests/system/test_standard_streams.py",
-        "tests/system/test_without_linux.py",
     ),
     "tools": (
         "clients/tests/",

@@ -78,7 +78,7 @@ def test_helm_hook_rejects_credential_rotation_only_when_a_step_is_skipped(runni
     spec = pod_spec_of(one("StatefulSet", "--set", running))
     cluster = ClusterProcesses(tmp_path, 1)
     node = cluster["n1"]
-    node.environment = {**mounted(spec, spec["containers"][0], secrets, tmp_path), "REDAN_COMPILED": None}
+    node.environment = {**mounted(spec, spec["containers"][0], secrets, tmp_path)}
     monkeypatch.setattr(check_credentials, "pods_of", lambda _domain: ["127.0.0.1"])
     monkeypatch.setattr(check_credentials, "PEER_PORT", int(node.peer_address.rpartition(":")[2]))
     with cluster:

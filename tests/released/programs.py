@@ -43,7 +43,7 @@ class Program(NamedTuple):
         node.environment.update(self.environment)
 
 
-TODAY: Final = Program(ROOT, {name: os.environ.get(name) for name in ("PYTHONPATH", "REDAN_COMPILED")}, NEWEST_LEVEL)
+TODAY: Final = Program(ROOT, {"PYTHONPATH": os.environ.get("PYTHONPATH"), "REDAN_COMPILED": None}, NEWEST_LEVEL)
 
 
 def released_program(commit: str) -> Program:

@@ -36,7 +36,6 @@ PEER_PORTS: Final = (17401, 17402, 17403)
 
 each_archive_of_one = pytest.mark.parametrize("archive", archives(1), ids=label)
 each_archive_of_three = pytest.mark.parametrize("archive", archives(3), ids=label)
-with_and_without_compiled_modules = pytest.mark.parametrize("compiled", ["yes", "no"])
 
 
 @pytest.fixture
@@ -64,14 +63,13 @@ def check_keys(node: NodeProcess, archive: Path, held: Contents) -> None:
         check_contents(client, held, held.keys() | expected_contents(archive).keys() if questions(archive) else None)
 
 
-def unpacked_cluster(archive: Path, compiled: str, folder: Path) -> ClusterProcesses:
+def unpacked_cluster(archive: Path, folder: Path) -> ClusterProcesses:
     """Return three unstarted nodes on the data of an archive. Stale reads make each answer from its own copy."""
     cluster = ClusterProcesses(folder, len(PEER_PORTS), "--read-mode", "stale", ports=PEER_PORTS)
     (folder / "unpacked").mkdir()
     unpack(archive, folder / "unpacked")
     for name, node in cluster.nodes.items():
         (folder / "unpacked" / name).rename(node.data_dir)
-        node.environment["REDAN_COMPILED"] = compiled
     return cluster
 
 
@@ -98,15 +96,11 @@ def test_verify_command_accepts_cluster_member_data_of_every_release(archive: Pa
     assert [run_command(["verify", str(member)]) for member in members] == [EXIT_CLEAN] * len(PEER_PORTS)
 
 
-@with_and_without_compiled_modules
 @pytest.mark.parametrize("archive", older_nightly(archives(1), but="snapshot-and-log"), ids=label)
-def test_node_opens_data_of_older_release_and_keeps_it_with_new_writes(
-    archive: Path, compiled: str, tmp_path: Path
-) -> None:
+def test_node_opens_data_of_older_release_and_keeps_it_with_new_writes(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     held = expected_contents(archive)
     node = NodeProcess(tmp_path)
-    node.environment["REDAN_COMPILED"] = compiled
     with node, node.client() as client:
         # Transactions were added after the first releases, but must work from the first command on.
         # DBSIZE would not do here: it falls while the node removes the keys that expired when it was down.
@@ -118,13 +112,10 @@ def test_node_opens_data_of_older_release_and_keeps_it_with_new_writes(
         check_keys(node, archive, held)
 
 
-@with_and_without_compiled_modules
 @pytest.mark.parametrize("archive", older_nightly(archives(3)), ids=label)
 @pytest.mark.usefixtures("_own_ports")
-def test_cluster_opens_data_of_older_release_and_keeps_it_with_new_writes(
-    archive: Path, compiled: str, tmp_path: Path
-) -> None:
-    cluster = unpacked_cluster(archive, compiled, tmp_path)
+def test_cluster_opens_data_of_older_release_and_keeps_it_with_new_writes(archive: Path, tmp_path: Path) -> None:
+    cluster = unpacked_cluster(archive, tmp_path)
 
     def check_each_member(held: Contents) -> None:
         cluster.until_all_applied()
@@ -141,37 +132,30 @@ def test_cluster_opens_data_of_older_release_and_keeps_it_with_new_writes(
         check_each_member(held)
 
 
-@with_and_without_compiled_modules
 @pytest.mark.parametrize("archive", older_nightly([*filter(questions, archives(1))], but="snapshot-and-log"), ids=label)
-def test_node_started_on_data_of_older_release_replies_as_that_release_did(
-    archive: Path, compiled: str, tmp_path: Path
-) -> None:
+def test_node_started_on_data_of_older_release_replies_as_that_release_did(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     node = NodeProcess(tmp_path)
-    node.environment["REDAN_COMPILED"] = compiled
     check_answers_before_and_after_a_restart(node, archive)
 
 
-@with_and_without_compiled_modules
 @pytest.mark.parametrize("archive", older_nightly([*filter(questions, archives(3))]), ids=label)
 @pytest.mark.usefixtures("_own_ports")
 def test_every_cluster_member_started_on_data_of_older_release_replies_as_that_release_did(
-    archive: Path, compiled: str, tmp_path: Path
+    archive: Path, tmp_path: Path
 ) -> None:
-    with unpacked_cluster(archive, compiled, tmp_path) as cluster:
+    with unpacked_cluster(archive, tmp_path) as cluster:
         cluster.until_all_applied()
         for node in cluster.running():
             check_answers(node, archive, consume=False)
         check_answers(cluster.followers()[0], archive, consume=True)
 
 
-@with_and_without_compiled_modules
 @pytest.mark.parametrize("archive", older_nightly(having("backup.tgz")), ids=label)
-def test_backup_made_by_older_release_verifies_and_restores(archive: Path, compiled: str, tmp_path: Path) -> None:
+def test_backup_made_by_older_release_verifies_and_restores(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     redan("backups", "verify", tmp_path / "backup")
     node = restored(tmp_path / "backup", tmp_path / "restored")
-    node.environment["REDAN_COMPILED"] = compiled
     check_answers_before_and_after_a_restart(node, archive)
 
 

@@ -9,6 +9,8 @@ from importlib import import_module
 
 import pytest
 
+from kvservice.protocol.reply_size import size_of
+
 LIMITS = {
     "commands.base.blocking": {"TIMEOUT_MS_MAX": 9_223_369_837_831_520_255},
     "commands.base.list_encodings": {
@@ -85,7 +87,7 @@ LIMITS = {
     "keyspace.values": {"STRING_BYTES_MAX": 512 << 20},
     "protocol.glob": {"STARS_MAX": 1000},
     "protocol.reply_codec": {"_FRAMES_MAX": 800, "_ARRAY_FRAMES": 2, "_EXTENSION_FRAMES": 4},
-    "protocol.reply_size": {"HEAD_BYTES": 12, "SCALAR_BYTES": 16},
+    "protocol.reply_size": {"HEAD_BYTES": 12},
     "protocol.scopes": {"SCOPED_BYTES_MAX": 262_144},
     "rdb.documents": {"CBOR_EXCESS_BYTES_MAX": 4_000_000},
     "rdb.lzf": {"RATIO_MAX": 90},
@@ -157,3 +159,7 @@ LIMITS = {
 def test_limits_that_decide_log_entries_have_their_released_values(path):
     module = import_module(f"kvservice.{path}")
     assert {name: getattr(module, name) for name in LIMITS[path]} == LIMITS[path]
+
+
+def test_estimated_size_of_replies_is_as_released():
+    assert (size_of(1), size_of(b""), size_of([])) == (16, 12, 12)

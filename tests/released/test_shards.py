@@ -35,18 +35,14 @@ def check_keys(node: NodeProcess) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("compiled", ["yes", pytest.param("no", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("archive", older_nightly(having("two-shards-killed.tgz")), ids=label)
-def test_slot_move_interrupted_by_kill_in_earlier_release_finishes_after_upgrade(
-    archive: Path, compiled: str, tmp_path: Path
-) -> None:
+def test_slot_move_interrupted_by_kill_in_earlier_release_finishes_after_upgrade(archive: Path, tmp_path: Path) -> None:
     unpack(archive, tmp_path)
     nodes = []
     for number, port in enumerate(PEER_PORTS):
         options = ("--shard", str(number), "--home", f"127.0.0.1:{PEER_PORTS[0]}") if number else ()
         node = ClusterNode("n1", tmp_path / f"node-{number}", port, "--cluster-addr", "127.0.0.1:0", *options)
         node.data_dir = tmp_path / f"shard-{number}"
-        node.environment["REDAN_COMPILED"] = compiled
         nodes.append(node)
     with own_ports(), ExitStack() as stack:
         for node in nodes:
@@ -73,7 +69,7 @@ def test_sharded_backup_of_earlier_release_restores_each_key_once(archive: Path,
 
 @pytest.mark.nightly
 @upgraded_from(level_min=3)
-@pytest.mark.timeout(600)  # Twelve starts, half of them without compiled modules.
+@pytest.mark.timeout(600)  # Twelve starts.
 def test_rolling_upgrade_of_two_shards_loses_no_write_during_slot_moves(commit: str, tmp_path: Path) -> None:
     with ShardProcesses(tmp_path, 2, 3, program=released_program(commit)) as cluster:
         with Writer(cluster[0]) as writer:

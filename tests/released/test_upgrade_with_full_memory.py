@@ -43,11 +43,9 @@ QUERIES = [["*"], ["@group:{g3}"], ["-@group:{g3} @number:[10 40]"], ["*", "SORT
 
 @pytest.fixture(scope="module")
 def release() -> Program:
-    """Return 0.4.0, compiled unless today's program is not: the fallbacks count more memory for the same keys."""
-    program, compiled = released_program(COMMIT), TODAY.environment["REDAN_COMPILED"]
-    if compiled == "no":
-        return program
-    return program._replace(code=built_commit(COMMIT), environment={**program.environment, "REDAN_COMPILED": compiled})
+    """Return 0.4.0 with its compiled modules, without which it counts more memory for the same keys."""
+    program = released_program(COMMIT)
+    return program._replace(code=built_commit(COMMIT), environment={**program.environment, "REDAN_COMPILED": None})
 
 
 def client_of(node: ClusterNode) -> redis.Redis:

@@ -44,6 +44,16 @@ async def test_peer_port_rejects_large_unauthenticated_request_without_reading_i
 
 
 @pytest.mark.usefixtures("each_transport")
+async def test_peer_port_does_not_decompress_a_request(tmp_path):
+    request = raft_pb2.ChallengeRequest(name="n2", nonce=bytes(NONCE_BYTES)).SerializeToString()
+    async with PeerNode("n1", tmp_path, secret=SECRET) as node, grpc.aio.insecure_channel(node.address) as channel:
+        ask = channel.unary_unary(CHALLENGE)
+        assert await ask(request * 10, timeout=WAIT_SECONDS).code() is Code.OK
+        code = await ask(request * 10, timeout=WAIT_SECONDS, compression=grpc.Compression.Gzip).code()
+        assert code not in (Code.OK, Code.DEADLINE_EXCEEDED)
+
+
+@pytest.mark.usefixtures("each_transport")
 async def test_peer_port_ends_unauthenticated_call_that_sends_no_request(tmp_path, monkeypatch):
     monkeypatch.setattr(peer_servicer, "GREETING_SECONDS", 0.05)
     async with PeerNode("n1", tmp_path, secret=SECRET) as node, grpc.aio.insecure_channel(node.address) as channel:

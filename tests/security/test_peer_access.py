@@ -13,6 +13,7 @@ from kvservice.settings.config import Config
 from redan.raft.v1 import raft_pb2
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import NO_SECRET, SECRET, ClusterProcesses
+from tests.harness.grpc_aio import ON_GRPC_AIO
 from tests.harness.links import NamespaceLinks, NamespaceNode, has_namespaces, inside
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.shard_processes import ShardProcesses
@@ -128,7 +129,7 @@ def test_no_shard_registers_without_a_secret_once_a_password_is_set(tmp_path):
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("transport", [{}, {"REDAN_COMPILED": "no"}], ids=["as built", "grpc.aio"])
+@pytest.mark.parametrize("transport", [{}, ON_GRPC_AIO], ids=["as built", "grpc.aio"])
 def test_peer_port_without_a_secret_refuses_every_method_to_other_machines(tmp_path, links, transport):
     node = NodeProcess(tmp_path, "--peer-addr", "[::]:7401")
     node.environment.update(transport)

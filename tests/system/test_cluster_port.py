@@ -8,6 +8,7 @@ import pytest
 
 from kvservice.keyspace.slots import slot_of
 from tests.harness.cluster_processes import ClusterProcesses, free_ports
+from tests.harness.grpc_aio import ON_GRPC_AIO
 from tests.harness.oracle import Connection
 from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import CLUSTER_PORT, ShardProcesses
@@ -22,13 +23,13 @@ def certificates(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory, certificates):
-    """Two shards. Shard 1 runs without compiled modules."""
+    """Two shards. Shard 1 runs on grpc.aio."""
     options = ("--fsync", "always", "--cluster-tls-addr", "127.0.0.1:0", *tls_options(certificates.good, "no"))
     options += ("--cluster-enabled", "yes")
     with ShardProcesses(tmp_path_factory.mktemp("shards"), options=options) as shards:
         shards.prepare()
         with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("REDAN_COMPILED", "no")
+            patch.setenv("PYTHONPATH", ON_GRPC_AIO["PYTHONPATH"])
             shards.start(1)
         shards.rebalance(2)
         yield shards
@@ -137,12 +138,10 @@ WRITES = (
 )  # fmt: skip
 
 
-@pytest.fixture(scope="module", params=["yes", "no"], ids=["compiled", "python"])
-def unsharded(request, tmp_path_factory):
+@pytest.fixture(scope="module")
+def unsharded(tmp_path_factory):
     """Three nodes without shards."""
     nodes = ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *CLUSTER_PORT)
-    for node in nodes.nodes.values():
-        node.environment["REDAN_COMPILED"] = request.param
     with nodes:
         yield nodes
 

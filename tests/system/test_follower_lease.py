@@ -19,6 +19,7 @@ from tests.harness.cluster_processes import (
     store,
 )
 from tests.harness.failovers import raft_of
+from tests.harness.grpc_aio import ON_GRPC_AIO
 from tests.harness.process import TIMEOUT_S
 from tests.harness.shard_processes import ShardProcesses
 
@@ -28,7 +29,7 @@ MODE = ("--read-mode", "follower-lease", "--read-lease-ms", "500")
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     cluster = ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *DEFAULT_ELECTION_TIMEOUT, *MODE, *KEEPS_CLIENTS)
-    cluster["n3"].environment["REDAN_COMPILED"] = "no"
+    cluster["n3"].environment |= ON_GRPC_AIO
     with cluster:
         store(cluster["n1"].client(), "k", "v")
         yield cluster

@@ -14,6 +14,7 @@ import pytest
 
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses, free_ports, store
+from tests.harness.grpc_aio import ON_GRPC_AIO
 from tests.harness.names import HostsFile, dropping_packets
 from tests.released.programs import released_program
 
@@ -45,7 +46,7 @@ class Pods(ClusterProcesses):
         for name, ip in ips.items():
             node = self.make(name, ip, "--peer-alias-domain", f"{self.domain}.")
             if name == "n3":
-                node.environment["REDAN_COMPILED"] = "no"
+                node.environment |= ON_GRPC_AIO
             node.launch()
 
     def cache(self, ips: Mapping[str, str]) -> None:

@@ -12,6 +12,7 @@ from redis.retry import Retry
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing, store
+from tests.harness.grpc_aio import ON_GRPC_AIO
 from tests.harness.process import TIMEOUT_S
 from tests.released.programs import TODAY, released_program
 from tests.security.doors import channel_of
@@ -26,7 +27,7 @@ def tls_of(folder, name):
 
 
 def configure(node, settings):
-    node.environment = {"REDAN_COMPILED": node.environment.get("REDAN_COMPILED")}
+    node.environment = {name: value for name, value in node.environment.items() if name in TODAY.environment}
     node.environment |= {f"REDAN_{name.upper()}": str(value) for name, value in settings.items()}
 
 
@@ -92,7 +93,7 @@ def test_password_cluster_secret_and_ca_rotate_without_losing_writes(tmp_path, m
     new = {"requirepass": NEW, "cluster_secret": NEW_SECRET, **new_tls}
     alternates = {f"{name}_alternate": new[name] for name in ("requirepass", "cluster_secret", "peer_tls_ca")}
     cluster = cluster_with(tmp_path, old)
-    cluster["n2"].environment["REDAN_COMPILED"] = "no"
+    cluster["n2"].environment |= ON_GRPC_AIO
     with cluster, Writer(cluster, pause_s=0.02) as writer:
         roll(cluster, writer, old | alternates)
         assert all(accepts(node, one) for node in cluster.running() for one in (OLD, NEW))
@@ -144,7 +145,6 @@ def test_node_in_first_step_of_credential_rotation_works_with_old_release(tmp_pa
             node, {"cluster_secret": OLD_SECRET, **first_step, **tls_of(tmp_path, "node"), "peer_tls_optional": "yes"}
         )
         TODAY.is_run_by(node)
-        node.environment["REDAN_COMPILED"] = None
         node.start()
         for each in cluster.nodes.values():
             store(each.client(), "through", each.name)

@@ -18,13 +18,11 @@ def client_at(path: Path) -> redis.Redis:
     return redis.Redis(unix_socket_path=str(path), socket_timeout=TIMEOUT_S)
 
 
-@pytest.mark.parametrize("compiled", ["1", "0"])
-def test_unix_socket_clients_are_served_and_listed_as_in_redis(tmp_path: Path, compiled: str) -> None:
+def test_unix_socket_clients_are_served_and_listed_as_in_redis(tmp_path: Path) -> None:
     path = tmp_path / "redan.sock"
     node = NodeProcess(
         tmp_path, "--unixsocket", str(path), "--unixsocketperm", "700", "--enable-debug-command", "local"
     )
-    node.environment["REDAN_COMPILED"] = compiled
     with node, client_at(path) as client:
         assert stat.S_IMODE(path.stat().st_mode) == 0o700
         assert client.set("k", b"v" * 1_000_000)

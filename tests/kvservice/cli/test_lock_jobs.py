@@ -15,7 +15,6 @@ from uuid import uuid4
 
 import pytest
 
-from kvservice.cli import job_processes
 from kvservice.cli.job import deadlines_of
 from kvservice.cli.job_supervisor import GRACE_SECONDS
 from kvservice.cli.locks import TOKEN_VARIABLE
@@ -259,17 +258,6 @@ def test_cli_ends_leftover_children_of_program_run_under_lock_except_daemons(loc
     assert lock.start(script, 2).wait(TIMEOUT_S) == 7
     assert (lock.running(), lock.is_held()) == (lock.pids()[:1], False)
     assert "ended 1 process that sh had left running" in lock.errors()
-
-
-@pytest.mark.nightly
-def test_cli_finds_its_descendant_processes_without_proc_filesystem(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    (tmp_path / "ps").write_text(f"#!/bin/sh\necho ' 8 7'; echo '7 {os.getpid()}'; echo '9 1'; echo $$ {os.getpid()}")
-    (tmp_path / "ps").chmod(0o700)
-    monkeypatch.setenv("PATH", str(tmp_path))
-    monkeypatch.setattr(job_processes, "PROC", tmp_path)
-    assert job_processes.descendants() == [7, 8]
 
 
 class Shell:

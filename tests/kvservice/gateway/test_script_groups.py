@@ -9,7 +9,7 @@ from kvservice.dispatch.scripts import runs
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.scripts import script_digest
 from replication.errors import OutcomeUnknown
-from tests.kvservice.gateway.test_front_against_fallback import counted, make_node  # noqa: F401
+from tests.kvservice.gateway.test_front_against_general_path import counted, make_node  # noqa: F401
 
 COUNT = b"return redis.call('INCR', KEYS[1])"
 FILL = b"redis.call('SET', KEYS[1] .. 'fill', string.rep('x', 6000)) " + COUNT

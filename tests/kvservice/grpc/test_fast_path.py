@@ -12,14 +12,14 @@ import pytest
 import pytest_asyncio
 
 from kvservice.grpc import fast_path
-from kvservice.grpc.front_server import is_built
 from kvservice.grpc.session import ApiSession
 from kvservice.settings.redis_names import change_redis_settings
 from redan.kv.v1 import kv_pb2
+from replication.http2.libraries import HAS_HTTP2
 from tests.harness.async_waiting import until
 from tests.kvservice.grpc.local_node import Client, Failure, LocalNode, failure_of, serving, unary_bytes
 
-pytestmark = pytest.mark.skipif(not is_built(), reason="without the compiled front every call has its servicer")
+pytestmark = pytest.mark.skipif(not HAS_HTTP2, reason="without the compiled front every call has its servicer")
 
 Node = tuple[LocalNode, Client]
 GET, SET = "redan.kv.v1.KVService/Get", "redan.kv.v1.KVService/Set"

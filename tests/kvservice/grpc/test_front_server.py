@@ -11,9 +11,10 @@ import pytest
 import pytest_asyncio
 
 from kvservice.grpc import fast_path
-from kvservice.grpc.front_server import FrontServer, is_built
+from kvservice.grpc.front_server import FrontServer
 from kvservice.settings.config import MB
 from redan.kv.v1 import kv_pb2
+from replication.http2.libraries import HAS_HTTP2
 from tests.harness.async_waiting import until
 from tests.kvservice.grpc.http2_frames import (
     ACK,
@@ -36,7 +37,7 @@ from tests.kvservice.grpc.http2_frames import (
 from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 
 Node = tuple[LocalNode, Client]
-needs_front = pytest.mark.skipif(not is_built(), reason="the front of gRPC is not compiled, or not wanted")
+needs_front = pytest.mark.skipif(not HAS_HTTP2, reason="the front of gRPC is not built")
 GET = kv_pb2.GetRequest(key=b"k").SerializeToString()
 
 
@@ -61,7 +62,7 @@ def opened(method: str, *more: tuple[bytes, bytes]) -> bytes:
 async def test_configured_grpc_server_implementation_is_used_and_shown_in_info(is_wanted: bool) -> None:
     async with serving(grpc_front=is_wanted) as (_, client):
         told = (await client.execute(b"INFO", b"server")).verbatim.text
-        served_by = b"compiled" if is_wanted and is_built() else b"grpc.aio"
+        served_by = b"compiled" if is_wanted and HAS_HTTP2 else b"grpc.aio"
         assert b"redan_grpc_server:" + served_by + b"\r\n" in told
 
 

@@ -12,8 +12,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvservice.grpc.front_server import FrontServer, is_built
+from kvservice.grpc.front_server import FrontServer
 from redan.kv.v1 import kv_pb2
+from replication.http2.libraries import HAS_HTTP2
 from tests.harness.async_waiting import until
 from tests.kvservice.grpc.http2_frames import (
     CONTINUATION,
@@ -27,7 +28,7 @@ from tests.kvservice.grpc.http2_frames import (
 )
 from tests.kvservice.grpc.local_node import Client, LocalNode, serving
 
-pytestmark = pytest.mark.skipif(not is_built(), reason="the front of gRPC is not compiled, or not wanted")
+pytestmark = pytest.mark.skipif(not HAS_HTTP2, reason="the front of gRPC is not built")
 
 H2SPEC: Final = Path(__file__).resolve().parents[3] / "build" / "http2-tools" / "h2spec"
 JUSTIFIED: Final = {

@@ -10,15 +10,15 @@ import pytest
 import pytest_asyncio
 from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
 
-from kvservice.grpc.front_server import is_built
 from kvservice.grpc.status import DOMAIN
 from redan.kv.v1 import kv_pb2
+from replication.http2.libraries import HAS_HTTP2
 from tests.harness.async_waiting import until
 from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, unary_bytes
 
 Node = tuple[LocalNode, Client]
 IS_FRONT = [
-    pytest.param(True, marks=pytest.mark.skipif(not is_built(), reason="the compiled front was not built")),
+    pytest.param(True, marks=pytest.mark.skipif(not HAS_HTTP2, reason="the compiled front was not built")),
     False,
 ]
 

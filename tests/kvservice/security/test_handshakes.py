@@ -1,7 +1,6 @@
 """The bounds of unfinished TLS handshakes."""
 
 import asyncio
-import select
 import socket
 from collections import Counter
 from contextlib import ExitStack
@@ -66,6 +65,5 @@ async def test_busy_event_loop_starts_more_tls_handshakes_at_a_time_than_idle_on
     assert await started_by_turn(monkeypatch, 1.0, 65) == [1, 32, 32]
 
 
-@pytest.mark.skipif(not hasattr(select, "POLLRDHUP"), reason="only Linux reports a close behind unread input")
 async def test_no_tls_handshake_starts_for_disconnected_client(monkeypatch):
     assert await started_by_turn(monkeypatch, 0.0001, staying=1, leaving=20) == [1]

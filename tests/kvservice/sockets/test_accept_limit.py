@@ -13,8 +13,6 @@ import pytest
 from kvservice.sockets import accept_limit
 from kvservice.sockets.listening import accept_clients
 
-pytestmark = pytest.mark.skipif(not hasattr(socket, "TCP_INFO"), reason="the length of a listen queue is unknown")
-
 TURNS_MAX = 100
 
 

@@ -1,4 +1,4 @@
-"""Transactions, blocking pops and other databases: the compiled front and Python give the same log and replies."""
+"""Transactions, blocking pops and other databases: the front and the general path give the same log and replies."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp2, encode_resp3
 from kvservice.protocol.reply import NULL_ARRAY, OK, PONG, Coordinate, MapReply, PairsReply, SetReply
 from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.spec_table import encode_reply
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.registry import FeatureLevel
-from persistence.compiled import load
 from replication.errors import OutcomeUnknown
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.sizes import sized
@@ -124,7 +124,7 @@ def counted(node):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("seed", "level"), [*[(seed, NEWEST_LEVEL) for seed in range(sized(2, 5))], (5, 2), (6, 2)])
-def test_compiled_and_python_resp_servers_give_same_log_and_replies_for_random_traffic(make_node, seed, level):
+def test_front_and_general_path_give_same_log_and_replies_for_random_traffic(make_node, seed, level):
     front, python = make_node(has_front=True, level=level), make_node(has_front=False, level=level)
     for step, (ours, expected) in enumerate(zip(run_story(front, seed), run_story(python, seed), strict=True)):
         assert ours == expected, step
@@ -160,7 +160,7 @@ def run_scripts(node, seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(sized(1, 3)))
-def test_compiled_and_python_resp_servers_give_same_log_and_replies_for_random_scripts(make_node, seed):
+def test_front_and_general_path_give_same_log_and_replies_for_random_scripts(make_node, seed):
     front, python = make_node(has_front=True), make_node(has_front=False)
     for step, (ours, expected) in enumerate(zip(run_scripts(front, seed), run_scripts(python, seed), strict=True)):
         assert ours == expected, step
@@ -320,5 +320,4 @@ REPLIES = st.recursive(
 
 @given(REPLIES)
 def test_compiled_reply_encoder_matches_python_encoder(reply):
-    encode_reply = load("kvservice.state_machine.spec_table").encode_reply
     assert (encode_reply(reply, 2), encode_reply(reply, 3)) == (encode_resp2([reply]), encode_resp3([reply]))
