@@ -51,6 +51,7 @@ def blocks(results: Results) -> dict[str, str]:
         "headline-latencies": apps.headline_latencies(both),
         "latency": apps.latencies(both),
         "read-modes": apps.read_modes(both),
+        "follower-lease-rates": apps.follower_lease_rates({"": both, ", with network delay": results["delay"]}),
         "limited-user": apps.limited_user(both),
         **{name: tables_of(results[name]) for name in PARTS if name != "waits"},
         "waits": waits(results["waits"]),
@@ -87,7 +88,7 @@ def origin(results: Results) -> str:
     text = (
         "Redan {redan} (commit {commit}), Redis {redis-server} and etcd {etcd} were measured on {day}.\n"
         "The machine had {cores} cores of {cpu}, {memory_gib} GiB of memory, {system} and {file_system}.\n"
-        "Redan ran with its compiled modules on {python}."
+        "Redan ran on {python}."
     ).format_map(facts)
     if busy := [name for name, environment in environments.items() if environment["busy_cores"] > BUSY_CORES_MAX]:
         text += f"\nThe machine had other work when these parts began: {', '.join(busy)}."

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from statistics import median
 from typing import Any, Final
 
@@ -20,25 +20,16 @@ SIZES: Final = {1: "One node", 3: "Three nodes"}
 
 def rates(result: Result, nodes: int) -> Table:
     """Return the rates, ratios and processor times for one size of deployment."""
-    names = _names(result)
-    others = [product for product in names if product not in ("redan", FOLLOWER_LEASE)]
-    has_leases = FOLLOWER_LEASE in names
+    names = _servers(result)
+    others = [product for product in names if product != "redan"]
     rows: list[list[Cell]] = []
     for name, load in LOADS.items():
         found = {product: _find(result, name, product, nodes) for product in names}
         if any(found.values()):
             ratios = [_ratio(found.get("redan"), found[product]) for product in others]
-            if has_leases:
-                leased = found[FOLLOWER_LEASE]
-                ratios += [_ratio(leased, found.get("redis")), _medians([leased], "local_percent")]
-            snapshots = " / ".join(str(each["snapshots"]) if each else "–" for each in found.values())
-            rows.append(
-                [load.title, _medians(found.values(), "rates"), *ratios, _medians(found.values(), "cpu_us"), snapshots]
-            )
+            rows.append([load.title, _medians(found.values(), "rates"), *ratios, _medians(found.values(), "cpu_us")])
     head = ["Load", f"Per second: {' / '.join(names.values())}", *(f"Ratio to {names[each]}" for each in others)]
-    if has_leases:
-        head += ["`follower-lease` to Redis", "Its local reads, %"]
-    return Table("", [*head, "Processor, µs", "Snapshots"], rows)
+    return Table("", [*head, "Processor, µs"], rows)
 
 
 def beside_peers(result: Result, nodes: int) -> str:
@@ -49,7 +40,7 @@ def beside_peers(result: Result, nodes: int) -> str:
 
 def latencies(result: Result) -> str:
     """Return the latencies with random arrivals."""
-    names = _names(result)
+    names = _servers(result)
     rows: list[list[Cell]] = []
     for ours in _matching(result, product="redan", route="all"):
         sides = [_find(result, ours["load"], product, ours["nodes"]) for product in names]
@@ -90,6 +81,29 @@ def read_modes(result: Result) -> str:
             ratio = None if series is redis else _ratio(series, redis)
             rows.append([title, _medians([series], "rates"), ratio, _medians([series], "cpu_us"), *latency])
     return _table(["GET", "Per second", "Ratio to Redis", "Processor, µs", "Arrivals/s", "p50, ms", "p99, ms"], rows)
+
+
+def follower_lease_rates(results: Mapping[str, Result]) -> str:
+    """Return what three nodes achieve with follower leases. Each result's key is added to the titles of its loads."""
+    rows: list[list[Cell]] = []
+    for suffix, result in results.items():
+        for name, load in LOADS.items():
+            if leased := _find(result, name, FOLLOWER_LEASE, 3):
+                ratios = [_ratio(leased, _find(result, name, product, 3)) for product in ("redis", "redan")]
+                medians = [_medians([leased], what) for what in ("local_percent", "cpu_us")]
+                rows.append([load.title + suffix, _medians([leased], "rates"), *ratios, *medians])
+    head = ["Load", "Per second", "Ratio to Redis", "Ratio to the default mode", "Local reads, %", "Processor, µs"]
+    return _table(head, rows)
+
+
+def snapshots(result: Result) -> str:
+    """Return how many snapshots and log rewrites the leaders made during their turns, which can explain a wide range."""
+    rows: list[list[Cell]] = [
+        [LOADS[each["load"]].title, each["product"], each["nodes"], each["snapshots"]]
+        for each in result["series"]
+        if each["snapshots"]
+    ]
+    return _table(["Load", "Server", "Nodes", "Snapshots"], rows)
 
 
 def limited_user(result: Result) -> str:
@@ -142,13 +156,19 @@ def all_tables(result: Result) -> str:
     parts["Three nodes, all clients at the leader or at one follower"] = follower_beside_leader(result)
     parts["Latency with random arrivals"] = latencies(result)
     parts["Reads on three nodes"] = read_modes(result)
+    parts["Three nodes with follower leases"] = follower_lease_rates({"": result})
     parts["A limited user"] = limited_user(result)
+    parts["Snapshots"] = snapshots(result)
     return "\n\n".join(f"{title}:\n\n{text}" for title, text in parts.items() if text)
 
 
 def _names(result: Result) -> dict[str, str]:
     names = {"redis": "Redis", "valkey": "Valkey", "redan": "Redan", FOLLOWER_LEASE: "`follower-lease`"}
     return {product: name for product, name in names.items() if _matching(result, product=product)}
+
+
+def _servers(result: Result) -> dict[str, str]:
+    return {product: name for product, name in _names(result).items() if product != FOLLOWER_LEASE}
 
 
 def _matching(result: Result, **wanted: object) -> list[Series]:

@@ -34,6 +34,7 @@ def results() -> Results:
                 ("get-1", "set-1"), (("redis", nodes), ("redan", 2 * nodes), ("follower-lease", 4))
             )
         ]
+    made["delay"]["series"] = made["three-nodes"]["series"]
     made["waits"]["tables"] = [{"rows": [["multi", 1, 2, 10, 20]]}, {"rows": [["multi", 3, 4, 30, 40]]}]
     return made
 
@@ -44,7 +45,7 @@ def test_published_benchmark_results_are_one_full_run_of_this_version() -> None:
 
 def test_figures_of_the_previous_version_stand_only_while_this_one_is_unreleased() -> None:
     assert last_release("## [2.0.0] - Unreleased\n\n## [1.0.0]\n") == "1.0.0"
-    assert last_release("## [2.0.0]\n\n## [1.0.0]\n") == "2.0.0"
+    assert last_release("## [2.0.0] - 2030-01-02\n\n## [1.0.0]\n") == "2.0.0"
 
 
 def test_docs_match_stored_benchmark_results() -> None:
@@ -93,6 +94,13 @@ def test_readme_shows_latency_of_three_nodes_under_each_servers_name(results: Re
     lines = render.blocks(results)["headline-latencies"].splitlines()
     head, _rule, get, _set = ([cell.strip() for cell in line.split("|")[2:-1]] for line in lines)
     assert (head, get) == (["Redis", "Redan", "`follower-lease`"], ["3 / 30", "6 / 60", "4 / 40"])
+
+
+def test_follower_leases_have_a_table_of_their_own(results: Results) -> None:
+    blocks = render.blocks(results)
+    assert not any("follower-lease" in blocks[name] for name in ("three-nodes", "latency", "delay"))
+    get = [cell.strip() for cell in blocks["follower-lease-rates"].splitlines()[2].split("|")[1:-1]]
+    assert get == ["GET", "1,500", "0.75 (0.75 to 0.75)", "1.50 (1.50 to 1.50)", "90", "1"]
 
 
 def test_table_of_waits_shows_redis_one_node_and_three_nodes_in_that_order(results: Results) -> None:
