@@ -207,7 +207,7 @@ def test_settings_reference_shows_config_set_name_only_for_changeable_settings(f
 
 
 def test_every_internal_write_command_is_documented() -> None:
-    listed = re.findall(r"`(REDAN\.[A-Z0-9.]+)(<NAME>)?", (ROOT / "docs/internals/log.md").read_text(encoding="utf-8"))
+    listed = re.findall(r"`(REDAN\.[A-Z0-9.]+)(<NAME>)?", (ROOT / "docs/reference/log.md").read_text(encoding="utf-8"))
     prefixes = tuple(name for name, placeholder in listed if placeholder)
     writes = {spec.name.upper() for spec in TABLE.internal_specs if spec.is_write}
     assert writes
