@@ -97,7 +97,7 @@ def follower_lease_rates(results: Mapping[str, Result]) -> str:
 
 
 def snapshots(result: Result) -> str:
-    """Return how many snapshots and log rewrites the leaders made during their turns, which can explain a wide range."""
+    """Return how many snapshots and log rewrites the leaders made in their turns, which can explain a wide range."""
     rows: list[list[Cell]] = [
         [LOADS[each["load"]].title, each["product"], each["nodes"], each["snapshots"]]
         for each in result["series"]
