@@ -35,11 +35,11 @@ RUN python compiled_modules.py require \
     && /opt/build/bin/pip --python /opt/redan/bin/python install --no-index --no-deps /wheels/*.whl
 
 FROM python:3.11-slim-bookworm
-# gRPC needs libnghttp2, scripts need liblua5.1, and backups to S3 need the CA certificates. openssl generates
+# gRPC needs libnghttp2, and backups to S3 need the CA certificates. openssl generates
 # certificates and provides TLS between nodes. The base image's pip is removed, because nothing uses it.
 # hadolint ignore=DL3008
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends ca-certificates liblua5.1-0 libnghttp2-14 openssl \
+    && apt-get install --yes --no-install-recommends ca-certificates libnghttp2-14 openssl \
     && rm -rf /var/lib/apt/lists/* \
     && rm -rf /usr/local/bin/pip* /usr/local/lib/python3.11/ensurepip /usr/local/lib/python3.11/site-packages/* \
     && groupadd --gid 10001 redan \

@@ -74,7 +74,7 @@ OPENSSL: Final = Library(
 
 LIBRARIES_OF: Final[dict[str, tuple[Library, ...]]] = {
     "kvservice.grpc.front": (NGHTTP2,),
-    "kvservice.scripting.host_compiled": (LUA,),
+    "kvservice.scripting.host": (LUA,),
     "replication.http2.compiled": (NGHTTP2, OPENSSL),
 }
 ROOT: Final = Path(__file__).parent
@@ -155,12 +155,17 @@ def make_plan() -> Plan:
 
 
 def _find(library: Library) -> Found | None:
-    """Return how to build with a library, or None if this machine lacks it. Lua is linked statically if it can be."""
+    """Return how to build with a library, or None if this machine lacks it.
+
+    Lua is linked statically, or not at all: the host then uses the Lua of lupa (kvservice/scripting/lua_api.h).
+    """
     found = next(filter(None, (_try_to_build(library.program, flags) for flags in _candidates(library))), None)
-    if library is not LUA or found is None:
+    if library is not LUA:
         return found
+    if found is None:
+        return Found([], [])
     static = [f"-l:lib{flag[2:]}.a" if flag.startswith("-llua") else flag for flag in found.flags]
-    return _try_to_build(STATIC_LUA_PROGRAM, static + STATIC_LUA_FLAGS.split()) or found
+    return _try_to_build(STATIC_LUA_PROGRAM, static + STATIC_LUA_FLAGS.split()) or Found([], [])
 
 
 def _candidates(library: Library) -> Iterator[list[str]]:

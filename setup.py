@@ -43,7 +43,7 @@ FULLY_OPTIMIZED = (
     "kvservice.gateway.front",
     "kvservice.keyspace.database_compiled",
     "kvservice.rdb.lzf_compiled",
-    "kvservice.scripting.host_compiled",
+    "kvservice.scripting.host",
     "kvservice.search.vectors_compiled",
     "kvservice.state_machine.spec_table",
     "replication.http2.compiled",

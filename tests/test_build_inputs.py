@@ -16,7 +16,7 @@ from compiled_modules import LUA, make_plan, prerequisites_in
 from tests.harness.process import ROOT, NodeProcess
 from tests.image.sources import source_files
 
-LUA_HOST = "kvservice.scripting.host_compiled"
+LUA_HOST = "kvservice.scripting.host"
 BUILD_WHEEL = "from setuptools.build_meta import build_wheel; build_wheel('dist')"
 
 

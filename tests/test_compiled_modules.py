@@ -13,7 +13,7 @@ import compiled_modules
 from compiled_modules import MODULES, STATIC_LUA_FLAGS, make_plan
 
 ROOT = Path(__file__).resolve().parents[1]
-LUA_HOST = "kvservice.scripting.host_compiled"
+LUA_HOST = "kvservice.scripting.host"
 
 
 @pytest.fixture(autouse=True)
@@ -65,13 +65,12 @@ def test_missing_compiler_gives_install_hint_and_fails_release_build(monkeypatch
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_with_a_toolchain")
-def test_unsupported_lua_version_skips_only_compiled_lua_module(monkeypatch, tmp_path):
+def test_lua_host_is_built_without_flags_if_the_systems_lua_is_unsupported(monkeypatch, tmp_path):
     (tmp_path / "lua.h").write_text("#define LUA_VERSION_NUM 504\n")
     (tmp_path / "lauxlib.h").write_text("void *luaL_newstate(void);\n")
     monkeypatch.setenv("CFLAGS", f"-I{tmp_path}")
     plan = make_plan()
-    assert (MODULES.keys() - plan.flags.keys(), plan.packages) == ({LUA_HOST}, ("liblua5.1-0-dev",))
-    assert LUA_HOST in plan.notice()
+    assert (plan.flags.keys(), plan.flags[LUA_HOST], plan.notice()) == (MODULES.keys(), [], "")
 
 
 @pytest.mark.slow

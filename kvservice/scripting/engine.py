@@ -1,7 +1,6 @@
 """Runs Lua scripts and functions in the node's own process, one at a time.
 
-The Lua state lives in a *host*: host_compiled.pyx with the distribution's Lua 5.1, or else lupa_host.py. Both run
-lua/sandbox.lua, which defines what a script can use.
+The Lua state lives in a ``Host`` (host.pyx), and runs lua/sandbox.lua, which defines what a script can use.
 
 Guarantees: a script leaves nothing behind for the next one, except that a library keeps its variables until the caller
 ends it. If they have to be freed for lack of memory, its functions fail from then on. A script calls ``pause``
@@ -15,11 +14,11 @@ Reference: the Redis manual of scripts; error messages are those of Redis 7.2.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from functools import cache
 from pathlib import Path
 from time import process_time_ns
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from kvservice.commands.scripting.shebang import body_of, library_name
 from kvservice.errors import RedanError, RequestError, ScriptStopped
@@ -27,17 +26,16 @@ from kvservice.observability.allocator import give_back
 from kvservice.protocol.redis_version import redis_version
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.scripting.bytecode import TooManyParameters, without_tail_calls
+from kvservice.scripting.host import Host
 from kvservice.scripting.task import Task
 from kvservice.scripting.values import Call, error_reply_of
 from kvservice.state_machine.tables.functions import FunctionDetails, Library
 from kvservice.state_machine.tables.scripts import script_digest
-from persistence.compiled import load
 from replication.feature_level import NEWEST_LEVEL
 
 Log: TypeAlias = Callable[[int, bytes], None]
 """Takes a message of ``redis.log``: a level from 0 (debug) to 3 (warning), and a text."""
 
-MEMORY_BYTES_MAX: Final = 256 << 20
 NO_MEMORY: Final = "not enough memory"
 VARIABLES_FREED: Final = (
     "the variables of this library were freed, because those of all libraries took more than half of "
@@ -54,38 +52,6 @@ _KEPT_BYTES_MAX: Final = 32 << 20
 """A state that has grown by more than this is cleared after a script: an idle state collects no garbage."""
 _NOTHING: Final[list[bytes]] = []
 
-_compiled: Final = load("kvservice.scripting.host_compiled")
-
-
-class Host(Protocol):
-    """One Lua state that runs lua/sandbox.lua."""
-
-    @property
-    def used_bytes(self) -> int:
-        """The state's memory, including garbage."""
-
-    def enter(
-        self, entry: int, number: int, text: bytes, seed: int, keys: Sequence[bytes], arguments: Sequence[bytes],
-        call: Call, /,
-    ) -> Any:  # fmt: skip
-        """Call an entry of the sandbox. Return its result as a reply, or the details of its failure as a tuple.
-
-        Raise MemoryError at the memory limit. After an exception or ``stop``, the host must be revived or closed.
-        """
-
-    def stop(self) -> None:
-        """End the running entry as soon as it continues. Its result is then meaningless."""
-
-    def revive(self, entry: int, numbers: list[int], may_pause: bool, /) -> None:
-        """Call an entry that frees memory, even if the state is stopped or full. It is then usable again."""
-
-    def close(self, may_pause: bool, /) -> None:
-        """Free the state."""
-
-
-NewHost: TypeAlias = Callable[[dict[bytes, bytes], dict[bytes, Call], int], Host]
-"""Takes the Lua sources and the services that the sandbox calls, both by name, and the memory limit."""
-
 
 class _Killed(BaseException):
     """Unwinds a command of a killed script. As an ``Exception`` it would be taken for a bug in that command."""
@@ -94,12 +60,12 @@ class _Killed(BaseException):
 class Engine:
     """The scripts of one node."""
 
-    def __init__(self, new_host: NewHost, memory_bytes_max: int, log: Log) -> None:
+    def __init__(self, memory_bytes_max: int, log: Log) -> None:
         def write_log(words: list[bytes], _protocol: int) -> None:
             log(int(words[0]), words[1])
 
         def open_host() -> Host:
-            return new_host(_sources() | {b"version": self._version.encode()}, services, memory_bytes_max)
+            return Host(_sources() | {b"version": self._version.encode()}, services, memory_bytes_max)
 
         services: dict[bytes, Call] = {b"log": write_log, b"digest": _digest, b"adjust": _adjust, b"clock": _clock}
         self._version = redis_version(NEWEST_LEVEL)
@@ -316,16 +282,6 @@ class Engine:
         self._kept_numbers, self._kept_bytes_max = frozenset(), self._garbage_bytes_max
         if host is not None:
             host.close(may_pause)
-
-
-def new_engine(memory_bytes_max: int = MEMORY_BYTES_MAX, log: Log = lambda level, text: None) -> Engine:
-    """Return an engine with the compiled host if there is one, and otherwise with lupa."""
-    if _compiled is not None:
-        return Engine(_compiled.CompiledHost, memory_bytes_max, log)
-    # Only a node that needs lupa pays for loading it.
-    from kvservice.scripting.lupa_host import LupaHost
-
-    return Engine(LupaHost, memory_bytes_max, log)
 
 
 def is_stopped(reply: object) -> bool:

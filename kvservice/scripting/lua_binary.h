@@ -1,7 +1,8 @@
 /* The library `bit`, and the common cases of struct.pack and struct.unpack.
 
-   The fallback of `bit` is lua/bit.lua. The functions of `struct` have those of lua/struct.lua as their upvalue,
-   and call them for anything unusual and for every error. Every function may raise. */
+   The functions of `struct` have those of lua/struct.lua as their upvalue, and call them for anything unusual and for
+   every error. Every function may raise.
+   Reference: the manual of Lua BitOp. */
 
 #include <math.h>
 

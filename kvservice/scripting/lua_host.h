@@ -1,9 +1,9 @@
-/* A Lua state with the sandbox in it, and the calls between it and Python. host_compiled.pyx is its Python face.
+/* A Lua state with the sandbox in it, and the calls between it and Python. host.pyx is its Python face.
 
    This is C and not Cython because Lua raises errors with longjmp, which would skip Cython's cleanup. Lua is entered
    only through lua_cpcall, so no jump leaves this file. No local variable owns a Python reference across a call that
    may raise: a reply that is being pushed is owned by the Host.
-   Reference: "Data type conversion" in the Redis manual of scripts; values.py is the counterpart of the conversions. */
+   Reference: "Data type conversion" in the Redis manual of scripts; values.py has the rarer conversions. */
 
 #include "lua_limits.h"
 
@@ -362,8 +362,6 @@ static void push_host_table(lua_State *L, Host *host) {
         lua_pushlightuserdata(L, service);
         set_function(L, PyBytes_AS_STRING(name), call_service, 1);
     }
-    lua_getglobal(L, "xpcall");
-    lua_setfield(L, table, "xpcall");
     lua_newtable(L);
     lua_setfield(L, table, "read_only");
 
@@ -396,7 +394,7 @@ static int run_entry(lua_State *L);
 /* Leaves run_entry in the registry, at the key `host`. Its upvalues are the field names and the sandbox's entries. */
 static int open_sandbox(lua_State *L) {
     /* The libraries io, os and package are never opened. The sandbox keeps `debug` to itself. */
-    static const lua_CFunction libraries[] = {luaopen_base, luaopen_string, luaopen_table, luaopen_math, luaopen_debug};
+    const lua_CFunction libraries[] = {luaopen_base, luaopen_string, luaopen_table, luaopen_math, luaopen_debug};
     /* lua_resume makes these strings where it could not report a failed allocation, so they must exist already. */
     static const char *const messages[] = {"C stack overflow", "error in error handling"};
     Host *host = host_of(L);

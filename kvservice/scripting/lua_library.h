@@ -1,8 +1,7 @@
 /* Replacements for those of Lua's library functions that could run for long without the count hook, or past the limits.
 
-   They give the results and error messages of Lua 5.1. The fallback is lua/lupa_limits.lua. Every function may
-   raise. A function that wraps one of Lua's has that one as its upvalue, and calls it in its own frame, so that errors
-   name the script's line. */
+   They give the results and error messages of Lua 5.1. Every function may raise. A function that wraps one of Lua's has
+   that one as its upvalue, and calls it in its own frame, so that errors name the script's line. */
 
 #define SOURCE_PIECE_BYTES 1024
 

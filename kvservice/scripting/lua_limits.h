@@ -6,15 +6,13 @@
    strings, so the hook's interval shrinks as that memory grows, and whenever a pause comes late.
    Stopping: once `stop` is set, the allocator refuses everything and the hook raises a memory error at every
    instruction. Lua calls no xpcall handler for that kind of error, and a pcall gets no further than its next
-   instruction. A stopped state must be closed, or revived (host_compiled.pyx).
+   instruction. A stopped state must be closed, or revived (host.pyx).
 
    Lua raises errors with longjmp. Functions that say "may raise" must not be called while a local variable owns a
    Python reference. */
 
-#include <Python.h>
-#include <lauxlib.h>
-#include <lua.h>
-#include <lualib.h>
+#include "lua_api.h"
+
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>

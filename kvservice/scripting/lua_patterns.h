@@ -2,7 +2,7 @@
 
    Lua's own versions cannot be interrupted, and recurse without a limit. These count their steps, so they pause and
    can be stopped. As in Lua, a pattern ends at its first zero byte, and is checked only as far as matching gets.
-   Character classes are those of ASCII. The fallback is lua/lupa_patterns.lua. Every function may raise.
+   Character classes are those of ASCII. Every function may raise.
    Reference: the Lua 5.1 manual, section 5.4.1. */
 
 #define CAPTURES_MAX 32

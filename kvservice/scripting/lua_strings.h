@@ -2,7 +2,7 @@
 
    Lua 5.1 keeps all strings in one hash table, and hashes at most 32 bytes of each. Jobs that differ only in their id
    then share one bucket, and reading n of them takes n * n steps. Only the linker can replace that function, so this
-   needs the static library (compiled_modules.py). With the shared library, Lua's own hash stays.
+   needs the static library. With the Lua of lupa (lua_api.h), Lua's own hash stays.
 
    The library has no public header for its internals. The structures below describe the beginning of those of
    Lua 5.1.5, the last release of 5.1. */

@@ -49,8 +49,8 @@ from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.grpc import test_fast_path, test_field_counts
 from tests.kvservice.migration.servers import RECORDED as FILES
 from tests.kvservice.rdb.test_documents import DUMPS
-from tests.kvservice.scripting.hosts import engine_with, evaluate
-from tests.kvservice.scripting.test_compiled_against_lupa import PATTERN_PARTS
+from tests.kvservice.scripting.engines import evaluate, small_engine
+from tests.kvservice.scripting.test_host import PATTERN_PARTS
 from tests.kvservice.search.indexed_node import IndexedNode
 from tests.persistence.logs import entry, log_of, read_back, segment_paths
 from tests.replication import test_forward_wire, test_wire_compiled
@@ -311,13 +311,13 @@ return pcall(string.find, text, pattern)
 
 
 def test_fuzzed_input_does_not_crash_lua_cjson_cmsgpack_or_struct():
-    engine = engine_with("compiled")
+    engine = small_engine()
     inputs = [evaluate(engine, f"return {encode}({DOCUMENT})") for encode in ("cjson.encode", "cmsgpack.pack")] * 3
     inputs += [b'["\\ud83d\\ude00\\u00e9", 1e308, -0.1E-5, null]', b">I2i8bsc0!4dxf"]
     fuzz("Lua's codecs", inputs, lambda data: evaluate(engine, CODECS, data))
 
 
 def test_fuzzed_patterns_do_not_crash_lua_string_matching():
-    engine, rng = engine_with("compiled"), Random(0)
+    engine, rng = small_engine(), Random(0)
     inputs = ["".join(rng.choices(PATTERN_PARTS, k=4)).encode("latin-1") for _ in range(500)]
     fuzz("Lua's patterns", inputs, lambda data: evaluate(engine, PATTERNS, data))

@@ -202,7 +202,7 @@ def test_make_run_works_without_compiler_and_compiles_modules_once_there_is_one(
 
 
 def check_that_a_changed_header_is_compiled(newcomer: Newcomer) -> None:
-    modules = {"kvservice/scripting/lua_limits.h": "host_compiled", "replication/http2/tls.h": "compiled"}
+    modules = {"kvservice/scripting/lua_limits.h": "host", "replication/http2/tls.h": "compiled"}
     for header in modules:
         with (newcomer.clone / header).open("a") as file:
             file.write(f'__attribute__((used)) static const char changed[] = "changed {header}";\n')
@@ -218,7 +218,7 @@ def check_that_a_compile_error_fails_and_names_the_switch(newcomer: Newcomer) ->
     with pytest.raises(subprocess.CalledProcessError) as failure:
         newcomer.read("sh", "-c", "make -C redan program 2>&1")
     assert "function_that_does_not_exist" in failure.value.output
-    assert re.search("host_compiled does not compile.*REDAN_COMPILED=no", failure.value.output)
+    assert re.search("scripting.host does not compile.*REDAN_COMPILED=no", failure.value.output)
     with newcomer.serving("make", "run", "REDAN_COMPILED=no", until="Ready"):
         assert redis.Redis(newcomer.address).get("greeting") == b"hello"
     assert list((newcomer.clone / "kvservice").rglob("*.so")) == []

@@ -106,11 +106,7 @@ RUNAWAYS = {
 
 
 @pytest.mark.parametrize("reason", RUNAWAYS)
-@pytest.mark.parametrize("compiled", ["yes", "no"])
-def test_runaway_script_is_aborted_without_writes_or_leader_change(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compiled: str, reason: str
-) -> None:
-    monkeypatch.setenv("REDAN_COMPILED", compiled)
+def test_runaway_script_is_aborted_without_writes_or_leader_change(tmp_path: Path, reason: str) -> None:
     limit, sources = RUNAWAYS[reason]
     with ClusterProcesses(tmp_path, 3, *DEFAULT_ELECTION_TIMEOUT, *limit, "--fsync", "os") as cluster:
         leader = cluster.leader()

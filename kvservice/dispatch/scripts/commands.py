@@ -19,6 +19,7 @@ from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.admission import too_new
 from kvservice.dispatch.entry_sizes import UNTIL_UPGRADED, script_write_bytes_max
 from kvservice.dispatch.leader.growth import StoredSizes, grows_string
+from kvservice.dispatch.scripts.commands_compiled import PlainCalls
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
 from kvservice.errors import CrossSlot, NotWithShards, OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT
@@ -32,10 +33,7 @@ from kvservice.settings.config import Config
 from kvservice.settings.size_limits import SMALL_VALUE_BYTES
 from kvservice.state_machine.draft import Draft
 from kvservice.state_machine.slot_check import OF_ALL_KEYS, slot_of_command
-from persistence.compiled import load
 from replication.feature_level import LEVEL_4
-
-_compiled: Final = load("kvservice.dispatch.scripts.commands_compiled")
 
 UNKNOWN: Final = RequestError("Unknown Redis command called from script")
 WRONG_COUNT: Final = RequestError("Wrong number of args calling Redis command from script")
@@ -130,16 +128,14 @@ class ScriptCommands:
         self._prefixes: PrefixesBySpec | None = None
         """The keys that the script's user may access; None if it is unrestricted."""
         self._checks_each = False
-        """Whether plain commands need checks too. The compiled path makes all but that for memory itself."""
+        """Whether plain commands need checks too. ``PlainCalls`` makes all but that for memory itself."""
         self.has_written = False
         """Whether the script has written. It is then no longer refused for lack of memory."""
         self.last_error: ErrorReply | None = None
         """The last error that the script got, which the statistics have counted."""
-        self._plain_calls = None if _compiled is None else _compiled.PlainCalls(self, draft)
-        self.call: Callable[[list[bytes], int], Reply] = self._call
+        self._plain_calls = PlainCalls(self, draft)
+        self.call: Callable[[list[bytes], int], Reply] = self._plain_calls.call
         """Runs a command that the script calls. Raises NoRoom."""
-        if self._plain_calls is not None:
-            self.call = self._plain_calls.call
         self.begin_batch(draft.level, 0, is_short_of_memory=False)
 
     def begin_batch(self, level: int, admitted_bytes: int, *, is_short_of_memory: bool) -> None:
@@ -162,20 +158,10 @@ class ScriptCommands:
         self.last_error = None
         is_restricted = self._prefixes is not None or self._slot is not None
         self._checks_each = self.is_short_of_memory or is_restricted or self._observer is not None
-        if self._plain_calls is not None:
-            self._plain_calls.update_checks()
-
-    def _call(self, args: list[bytes], _protocol: int) -> Reply:
-        usage = self._plain_by_name.get(args[0])
-        if usage is not None and not self._checks_each:
-            spec = usage.spec
-            size_bytes = sum(map(len, args))
-            is_allowed = not (spec.is_write and self._work.read_only)
-            if is_allowed and spec.arity_min <= len(args) <= spec.arity_max and size_bytes <= self._short_bytes:
-                return self._run(usage, args, size_bytes)
-        return self._check_and_run(args)
+        self._plain_calls.update_checks()
 
     def _check_and_run(self, args: list[bytes]) -> Reply:
+        """Run any command that the script calls. ``PlainCalls`` calls this for those that it cannot run itself."""
         if args[0] == MAY:
             return self._may(args[1:])
         spec = self._table.find(args[0])
@@ -280,14 +266,14 @@ class ScriptCommands:
         """Run an admitted command that a client has sent together with a script. Raise NoRoom."""
         return self._run(self._usage_of(spec), args)
 
-    def _run(self, usage: _Usage, args: Args, size_bytes: int = 0) -> Reply:
+    def _run(self, usage: _Usage, args: Args) -> Reply:
         spec = usage.spec
         draft = self._draft
         started_ns = perf_counter_ns()
         if spec.is_write:
             if spec.sizes_after is not None:
                 self._count_growth(spec, args)
-            reply = draft.write(spec, args, size_bytes)
+            reply = draft.write(spec, args)
             if draft.size_bytes > self._written_bytes_max:
                 self.check_written()
         elif usage.is_plain or (spec.is_data and spec.name != "select"):
@@ -308,8 +294,7 @@ class ScriptCommands:
     def refuse_writes(self) -> None:
         """Let the next write of this batch raise NoRoom, because the node is about to run out of memory."""
         self._written_bytes_max = -1
-        if self._plain_calls is not None:
-            self._plain_calls.update_checks()
+        self._plain_calls.update_checks()
 
     def check_written(self) -> None:
         """Raise NoRoom if the draft has become too large."""
@@ -361,8 +346,7 @@ class ScriptCommands:
     def update_statistics(self) -> int:
         """Add the commands that have run since the last call; return the nanoseconds that the writes took."""
         write_ns = 0
-        if self._plain_calls is not None:
-            self._plain_calls.update_usages()
+        self._plain_calls.update_usages()
         for usage in self._used:
             self._stats.ran(usage.spec, usage.calls, usage.spent_ns, usage.spent_ns // usage.calls // 1000)
             if usage.spec.is_write:

@@ -1,9 +1,10 @@
 """The fast path of ``redis.call``: a plain command that the node has seen before.
 
-It mirrors ``ScriptCommands._call`` and ``_run`` (commands.py) and the common cases of ``Draft.read``, ``Draft.write``,
-``Journal.save`` and ``Journal.open`` (state_machine). The state stays in those objects, whose methods handle the rest.
+It has the common cases of ``ScriptCommands._check_and_run`` and ``_run`` (commands.py), and of ``Draft.read``,
+``Draft.write``, ``Journal.save`` and ``Journal.open`` (state_machine). The state stays in those objects, whose methods
+handle the rest.
 
-Guarantees: the same replies, draft and statistics as the Python fallback.
+Guarantees: the same replies, draft and statistics as those methods.
 """
 
 cimport cython
@@ -189,7 +190,7 @@ cdef class PlainCalls:
             or (plain.is_write and self.is_read_only)
             or (self.checks_each and not self.passes_checks(plain, args))
         ):
-            return commands._call(args, protocol)
+            return commands._check_and_run(args)
         cdef long long started_ns = now_ns()
         if plain.is_write:
             if plain.sizes_after is not None:

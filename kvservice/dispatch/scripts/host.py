@@ -29,7 +29,7 @@ from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import REMOTE, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.protocol.transaction import Transaction
-from kvservice.scripting.engine import Engine, new_engine
+from kvservice.scripting.engine import Engine
 from kvservice.scripting.task import Task
 from kvservice.state_machine.call_modes import Mode
 from kvservice.state_machine.tables.libraries import Libraries
@@ -83,7 +83,7 @@ class ScriptHost:
     def engine(self) -> Engine:
         """The Lua engine. It is built on first use, because most simulated nodes run no script."""
         node = self._replica.this_node
-        engine = new_engine(node.budget.bounded("script_memory_max"), log_words)
+        engine = Engine(node.budget.bounded("script_memory_max"), log_words)
         node.lua_bytes = lambda: engine.used_bytes
         return engine
 

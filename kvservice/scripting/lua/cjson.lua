@@ -1,6 +1,6 @@
 -- JSON as lua-cjson 2.1 reads and writes it; numbers have 14 digits, and what is no UTF-8 passes through.
 --
--- Given: cjson.null; and nil, or a function that returns compiled versions of encode and decode for the common cases
+-- Given: cjson.null; and a function that returns compiled versions of encode and decode for the common cases
 -- (lua_codecs.h).
 -- Returned: the library, and a function that takes back what its settings were set to.
 
@@ -12,10 +12,7 @@ local concat, floor, huge = table.concat, math.floor, math.huge
 
 local cjson = {null = null, _NAME = 'cjson', _VERSION = '2.1.0'}
 
-local compiled_encode, compiled_decode
-if compiled_functions then
-  compiled_encode, compiled_decode = compiled_functions(null)
-end
+local compiled_encode, compiled_decode = compiled_functions(null)
 
 local encode_depth_max, decode_depth_max, number_format
 local sparse_converts, sparse_ratio, sparse_safe
@@ -136,7 +133,7 @@ function cjson.encode(...)
   if select('#', ...) ~= 1 then
     error("bad argument #1 to 'encode' (expected 1 argument)", 2)
   end
-  local encoded = compiled_encode and encode_depth_max == 1000 and precision == 14 and compiled_encode(...)
+  local encoded = encode_depth_max == 1000 and precision == 14 and compiled_encode(...)
   if encoded then
     return encoded
   end
@@ -390,7 +387,7 @@ function cjson.decode(...)
   elseif type(source) ~= 'string' and type(source) ~= 'number' then
     error("bad argument #1 to 'decode' (string expected, got " .. type(source) .. ')', 2)
   end
-  if compiled_decode and decode_depth_max == 1000 and decodes_invalid_numbers then
+  if decode_depth_max == 1000 and decodes_invalid_numbers then
     local decoded = compiled_decode(source)
     if decoded ~= nil then
       return decoded

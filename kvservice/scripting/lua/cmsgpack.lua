@@ -1,6 +1,6 @@
 -- MessagePack as lua-cmsgpack 0.4 reads and writes it: integers wherever a number is whole, floats where they are exact.
 --
--- Given: binary.lua, and nil or compiled versions of pack and unpack for the common cases (lua_codecs.h).
+-- Given: binary.lua, and compiled versions of pack and unpack for the common cases (lua_codecs.h).
 
 local binary, compiled_pack, compiled_unpack = ...
 local error, type, next, rawget, select, tonumber = error, type, next, rawget, select, tonumber
@@ -109,7 +109,7 @@ function cmsgpack.pack(...)
   if arguments == 0 then
     error("bad argument #0 to 'pack' (MessagePack pack needs input.)", 2)
   end
-  local packed = arguments == 1 and compiled_pack and compiled_pack(...)
+  local packed = arguments == 1 and compiled_pack(...)
   if packed then
     return packed
   end
@@ -249,11 +249,9 @@ local function read_from(name, source, limit, offset)
 end
 
 function cmsgpack.unpack(source)
-  if compiled_unpack then
-    local is_read, value = compiled_unpack(source)
-    if is_read then
-      return value
-    end
+  local is_read, value = compiled_unpack(source)
+  if is_read then
+    return value
   end
   local values, count = read_from('unpack', source, 2147483647, 0)
   return unpack(values, 1, count)

@@ -2,7 +2,7 @@
 --
 -- Guarantees: a script reaches no file, process, module, bytecode or Python object, and leaves nothing behind for the
 -- next one, except in its library's variables. Tables that all scripts share are behind empty read-only proxies.
--- Leaves to the host (lua_host.h, or lupa_bridge.lua): the limits of time and memory, and converting values.
+-- Leaves to the host (lua_host.h): the limits of time and memory, and converting values.
 -- Given: the sources of the Lua files by name, with the Redis version under `version`; and `host`: the calls to Python,
 -- and replacements for those of Lua's functions that the limits would not reach.
 -- Returned: the entries that engine.py calls. Each takes the number of a compiled source, a text, a seed, keys and
@@ -31,7 +31,7 @@ end
 
 local binary = run_file('binary')
 local cmsgpack = run_file('cmsgpack', binary, host.msgpack_pack, host.msgpack_unpack)
-local struct, bit = run_file('struct', binary, host.struct_functions), host.bit or run_file('bit')
+local struct, bit = run_file('struct', binary, host.struct_functions), host.bit
 local version = sources.version
 
 -- cjson.new runs this file again, when the real globals are gone.
@@ -84,8 +84,7 @@ local function chosen(library, names, replacements)
   return contents
 end
 
-local builtins = chosen(_G, '_VERSION assert error getmetatable ipairs next rawequal select tonumber tostring type')
-builtins.xpcall = host.xpcall
+local builtins = chosen(_G, '_VERSION assert error getmetatable ipairs next rawequal select tonumber tostring type xpcall')
 
 function builtins.pairs(values)
   if type(values) ~= 'table' then
@@ -762,11 +761,10 @@ local function keep_only(_, _, _, numbers)
   return true
 end
 
--- Nobody needs the real globals any more. lupa looks for `debug` before each call, unprotected.
+-- Nobody needs the real globals any more.
 local globals = _G
 for name in next, globals do
   globals[name] = nil
 end
-globals.debug = false
 
 return {compile_script, compile_library, run_script, run_function, load_library, load_strictly, is_unchanged, keep_only}

@@ -1,6 +1,6 @@
 -- Binary structures as the library struct 0.2 packs and unpacks them; sizes are those of x86-64.
 
--- The compiled host gives `with_fast_paths`, which puts a C function in front of pack and unpack (lua_binary.h).
+-- The host gives `with_fast_paths`, which puts a C function in front of pack and unpack (lua_binary.h).
 local binary, with_fast_paths = ...
 local error, type, select, pcall, tonumber, tostring, unpack = error, type, select, pcall, tonumber, tostring, unpack
 local find, match, rep, reverse, sub = string.find, string.match, string.rep, string.reverse, string.sub
@@ -193,7 +193,8 @@ local function size(format)
   end)
 end
 
-local LEVEL_OF_SCRIPT = with_fast_paths and 4 or 3
+-- One more than for struct.size, because of the C function in front.
+local LEVEL_OF_SCRIPT = 4
 
 function struct.pack(...)
   return settled(LEVEL_OF_SCRIPT, pcall(pack, ...))
@@ -207,8 +208,6 @@ function struct.size(...)
   return settled(3, pcall(size, ...))
 end
 
-if with_fast_paths then
-  struct.pack, struct.unpack = with_fast_paths(struct.pack, struct.unpack)
-end
+struct.pack, struct.unpack = with_fast_paths(struct.pack, struct.unpack)
 
 return struct

@@ -1,15 +1,10 @@
-"""Every test of the engine runs with both hosts."""
+"""Each test of the engine gets a new one."""
 
 import pytest
 
-from tests.kvservice.scripting.hosts import HOSTS, engine_with
-
-
-@pytest.fixture(params=HOSTS)
-def host(request):
-    return request.param
+from tests.kvservice.scripting.engines import small_engine
 
 
 @pytest.fixture
-def engine(host):
-    return engine_with(host)
+def engine():
+    return small_engine()

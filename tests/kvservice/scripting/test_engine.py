@@ -12,7 +12,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Status
 from kvservice.scripting.engine import is_stopped
 from kvservice.scripting.task import Task
-from tests.kvservice.scripting.hosts import MEMORY_BYTES_MAX, engine_with, evaluate
+from tests.kvservice.scripting.engines import MEMORY_BYTES_MAX, evaluate, small_engine
 
 KILLED = ScriptStopped("killed")
 NO_MEMORY = ErrorReply(ScriptStopped("not enough memory"))
@@ -29,9 +29,9 @@ def test_redis_call_passes_arguments_as_strings_and_uses_resp_version_chosen_by_
     assert calls == [([b"SET", b"\0\xff", b"-12", b"0.1", b"9007199254740992", b"0"], 2), ([b"GET", b""], 3)]
 
 
-def test_redis_log_in_script_reaches_node_logger(host):
+def test_redis_log_in_script_reaches_node_logger():
     lines = []
-    evaluate(engine_with(host, log=lambda *line: lines.append(line)), "redis.log(redis.LOG_WARNING, 'a', 2)")
+    evaluate(small_engine(log=lambda *line: lines.append(line)), "redis.log(redis.LOG_WARNING, 'a', 2)")
     assert lines == [(3, b"a 2")]
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvservice.protocol.reply import ErrorReply
-from tests.kvservice.scripting.hosts import evaluate
+from tests.kvservice.scripting.engines import evaluate
 
 TOO_MANY = b"ERR user_script:1: too many results to unpack"
 ANSWERS = {

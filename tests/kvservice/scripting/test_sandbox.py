@@ -11,7 +11,7 @@ from kvservice.errors import ScriptStopped
 from kvservice.keyspace.pausing import Sliced
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.scripting.engine import Engine, is_stopped
-from tests.kvservice.scripting.hosts import evaluate
+from tests.kvservice.scripting.engines import evaluate
 
 KILLED: Final = ScriptStopped("killed")
 
@@ -52,7 +52,7 @@ WAYS_OUT: Final = (
     "cjson.null.x",
     "print('x')",
 )
-"""Each of these is an error; with lupa as it comes most are a way to files, processes or Python."""
+"""Each of these is an error; in a Lua without a sandbox, most are a way to files, processes or Python."""
 
 LEAVES_BEHIND: Final = (
     ("x = 1", "return x"),

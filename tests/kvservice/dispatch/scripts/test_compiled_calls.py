@@ -40,8 +40,6 @@ from tests.kvservice.state_machine.test_draft import (
 )
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed
 
-pytestmark = pytest.mark.skipif(called._compiled is None, reason="the compiled modules are not built or not wanted")
-
 RARE = [
     *map(words, ["SELECT 1", "SELECT 0", "SELECT 0", "FLUSHDB", "SWAPDB 0 1", "GET", "HSET h", "NONE", "PUBLISH c m"]),
     *map(words, ["DEL large {hash}0 {set}0 {list}0", "MSET {string}0 1 large 2", "RPUSH large a", "PEXPIRE large 50"]),
@@ -83,8 +81,9 @@ class Node:
             refusal_of_growth=lambda *_sizes: None,
             run_node_command=lambda *_command: None,
         )
-        with patch.object(called, "_compiled", called._compiled if is_compiled else None):
-            self.commands = called.ScriptCommands(self.draft, TABLE, self.stats, host)
+        self.commands = called.ScriptCommands(self.draft, TABLE, self.stats, host)
+        if not is_compiled:
+            self.commands.call = lambda args, _protocol: self.commands._check_and_run(args)
 
     def run(self, stamp_ms, scripts):
         """Run each script in a slice of its own and apply their entry; return all that was seen on the way."""

@@ -12,7 +12,6 @@ import pytest
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import NULL_ARRAY, ByProtocol, ErrorReply, Reply
 from kvservice.protocol.table import CommandSpec
-from kvservice.scripting.values import from_lua
 from kvservice.structures import Collection
 from tests.harness.sizes import sized
 from tests.kvservice.commands.strategies import stores_for
@@ -41,7 +40,10 @@ def through_lua(reply: Reply) -> Reply:
         return [through_lua(each) for each in reply]
     if reply is NULL_ARRAY:
         return None
-    return from_lua(float(reply)) if type(reply) is int else reply
+    if type(reply) is not int:
+        return reply
+    # A number that has no integer part in 64 bits becomes the smallest one.
+    return int(float(reply)) if abs(float(reply)) < 2**63 else -(2**63)
 
 
 def contents(node: FakeNode) -> list[object]:

@@ -38,10 +38,8 @@ redis.register_function('hoarded', function() return #kept end)
 NEXT: Final = [b"FCALL", b"next_id", b"0"]
 
 
-@pytest.fixture(params=["compiled", "lupa"])
-def node(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> FakeNode:
-    if request.param == "lupa":
-        monkeypatch.setattr(engine, "_compiled", None)
+@pytest.fixture
+def node() -> FakeNode:
     node = FakeNode(script_write_bytes_max="16mb", script_memory_max="64mb")
     assert ask(node, "FUNCTION", "LOAD", IDS) == b"ids"
     assert [ask(node, *NEXT) for _ in range(2)] == [1, 2]

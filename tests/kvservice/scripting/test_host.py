@@ -1,20 +1,24 @@
-"""The compiled Lua host and the lupa fallback give the same results, which match stock Lua's own functions."""
+"""The C code of the Lua host gives the results of stock Lua, of the libraries written in Lua, and of plain models."""
 
 from __future__ import annotations
 
 import json
+import operator
 import random
 import re
 import struct
+from functools import reduce
+from itertools import takewhile
+from unittest.mock import patch
 
 import pytest
 from lupa.lua51 import LuaRuntime
 
-from compiled_modules import make_plan
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import (
     NULL_ARRAY,
     OK,
+    ByProtocol,
     Coordinate,
     ErrorReply,
     MapReply,
@@ -24,8 +28,10 @@ from kvservice.protocol.reply import (
     Verbatim,
 )
 from kvservice.scripting import engine as engine_module
+from kvservice.scripting.host import IS_LUA_STATIC
+from kvservice.scripting.values import as_tables, error_reply_of
 from tests.harness.sizes import sized
-from tests.kvservice.scripting.hosts import HOSTS, engine_with, evaluate
+from tests.kvservice.scripting.engines import evaluate, small_engine
 
 SHOW = """
 local function show(value)
@@ -43,9 +49,35 @@ local function try(f) return all(pcall(f)) end
 """Shows values exactly, tables in the order of ``pairs``."""
 
 
+WITHOUT_FAST_PATHS = {
+    b"sandbox": {
+        b"host.json_functions": b"function() return function() end, function() end end",
+        b"host.msgpack_pack": b"function() end",
+        b"host.msgpack_unpack": b"function() end",
+        b"host.struct_functions": b"function(...) return ... end",
+    },
+    b"struct": {b"LEVEL_OF_SCRIPT = 4": b"LEVEL_OF_SCRIPT = 3"},
+}
+
+
 @pytest.fixture(scope="module")
 def engines():
-    return [engine_with(host) for host in HOSTS]
+    """An engine as it is, and one in which cjson, cmsgpack and struct do all their work in Lua."""
+    sources = dict(engine_module._sources())
+    for name, replacements in WITHOUT_FAST_PATHS.items():
+        for old, new in replacements.items():
+            assert old in sources[name]
+            sources[name] = sources[name].replace(old, new)
+    in_lua = small_engine()
+    # An engine opens a new state from time to time.
+    in_lua._new_host = lambda opened=in_lua._new_host: with_sources(sources, opened)
+    in_lua._close_host(may_pause=False)
+    return small_engine(), in_lua
+
+
+def with_sources(sources, open_host):
+    with patch.object(engine_module, "_sources", lambda: sources):
+        return open_host()
 
 
 def in_plain_lua(source):
@@ -74,12 +106,7 @@ return table.concat({
 
 
 @pytest.mark.slow
-def test_lua_string_pattern_functions_match_stock_lua(engines, monkeypatch):
-    sources = dict(engine_module._sources())
-    assert b"STEPS_MAX = 1e6" in sources[b"lupa_patterns"]
-    sources[b"lupa_patterns"] = sources[b"lupa_patterns"].replace(b"STEPS_MAX = 1e6", b"STEPS_MAX = -1")
-    monkeypatch.setattr(engine_module, "_sources", lambda: sources)
-    never_with_luas_matcher = engine_with("lupa")
+def test_lua_string_pattern_functions_match_stock_lua(engine):
     rng = random.Random(1)
     lua = in_plain_lua(SHOW + PATTERN_CALLS)
     source = SHOW + PATTERN_CALLS.replace("= ...", "= unpack(ARGV)")
@@ -91,9 +118,7 @@ def test_lua_string_pattern_functions_match_stock_lua(engines, monkeypatch):
             rng.choice(["", "", "", "0", "1", "2", "-2", "2.7", "-1.5", "20", "-20"]),
         )
         arguments = [text.encode("latin-1") for text in texts]
-        expected = lua(*arguments)
-        for engine in (*engines, never_with_luas_matcher):
-            assert evaluate(engine, source, *arguments) == expected, texts
+        assert evaluate(engine, source, *arguments) == lua(*arguments), texts
 
 
 LIBRARY_CALLS = [
@@ -255,39 +280,101 @@ def any_reply(rng, depth=0):
     )
 
 
+def returned(value, protocol):
+    """Model the reply of a script that returns a value of ``as_tables``."""
+    match value:
+        case bool():
+            return value if protocol == 3 else 1 if value else None
+        case int() | float():
+            return int(float(value)) if abs(float(value)) < 2**63 else -(2**63)
+        case list():
+            return [returned(each, protocol) for each in takewhile(lambda each: each is not None, value)]
+        case {b"ok": text}:
+            return Status(text)
+        case {b"err": text}:
+            return error_reply_of(text)
+        case {b"double": number}:
+            return float(number)
+        case {b"verbatim_string": {b"string": text}}:
+            return Verbatim(text)
+        case {b"set": members}:
+            return SetReply(members)
+        case {b"map": pairs}:
+            return {key: returned(each, protocol) for key, each in pairs.items() if each is not None}
+    return value
+
+
 def exactly(reply):
-    """Return a reply in a form that compares types and the order of maps too."""
-    if isinstance(reply, (list, dict)):
-        return type(reply), [exactly(each) for each in (map(list, reply.items()) if type(reply) is dict else reply)]
+    """Return a reply in a form that compares types too, but not the order of maps and sets."""
+    if isinstance(reply, dict):
+        return {key: exactly(value) for key, value in reply.items()}
+    if isinstance(reply, list):
+        return type(reply), [*map(exactly, sorted(reply) if type(reply) is SetReply else reply)]
     return type(reply), reply.text if isinstance(reply, Verbatim) else repr(reply)
 
 
-def test_c_and_python_lua_bindings_convert_replies_identically(engines):
+def test_replies_reach_a_script_as_as_tables_gives_them_and_return_as_modelled(engine):
     rng = random.Random(3)
     source = SHOW + "redis.setresp(ARGV[1] + 0) local reply = redis.pcall('X') return {show(reply), reply}"
     for _ in range(sized(750, 1500)):
-        reply, protocol = any_reply(rng), rng.choice([b"2", b"3"])
-        compiled, with_lupa = (
-            exactly(evaluate(engine, source, protocol, call=lambda *_, reply=reply: reply)) for engine in engines
+        reply, protocol = [any_reply(rng)], rng.choice([2, 3])
+        # The C code leaves all of a ByProtocol to as_tables.
+        in_c, in_python = (
+            evaluate(engine, source, b"%d" % protocol, call=lambda *_, given=given: given)
+            for given in (reply, ByProtocol(reply, reply))
         )
-        assert compiled == with_lupa, (reply, protocol)
+        assert in_c[0] == in_python[0], (reply, protocol)
+        assert exactly(in_c[1]) == exactly(returned(as_tables(reply, protocol), protocol)), (reply, protocol)
 
 
 OPERANDS = ["0", "1", "-1", "7", "31", "32", "-33", "2.5", "-3.5", "255", "2^31", "-2^31", "2^32+5", "2^53", "-2^63"]
 OPERANDS += ["2^63", "1e30", "1e300", "1/0", "0x12345678", "1e-42", "'12'"]
 
 
-def test_compiled_lua_bit_library_matches_lua_fallback(engines):
+def bits_of(number):
+    """Model how BitOp reads a number: it adds 2^52 + 2^51, and takes the low 32 bits of that double."""
+    return struct.unpack("<II", struct.pack("<d", number + 2.0**52 + 2.0**51))[0]
+
+
+def signed(bits):
+    return (bits + 2**31) % 2**32 - 2**31
+
+
+def hex_of(bits, count=8, *_):
+    digits = (b"%08X" if signed(count) < 0 else b"%08x") % bits
+    return digits[8 - min(abs(signed(count)), 8) :]
+
+
+BIT_MODELS = {
+    "band": lambda *each: reduce(operator.and_, each),
+    "bor": lambda *each: reduce(operator.or_, each),
+    "bxor": lambda *each: reduce(operator.xor, each),
+    "lshift": lambda bits, count, *_: bits << count % 32,
+    "rshift": lambda bits, count, *_: bits >> count % 32,
+    "arshift": lambda bits, count, *_: signed(bits) >> count % 32,
+    "rol": lambda bits, count, *_: (bits << 32 | bits) >> 32 - count % 32,
+    "ror": lambda bits, count, *_: (bits << 32 | bits) >> count % 32,
+    "tobit": lambda bits, *_: bits,
+    "bnot": lambda bits, *_: ~bits,
+    "bswap": lambda bits, *_: int.from_bytes(bits.to_bytes(4, "little"), "big"),
+    "tohex": hex_of,
+}
+
+
+def test_lua_bit_library_matches_a_model(engine):
     rng = random.Random(4)
-    for name in ("band", "bor", "bxor", "lshift", "rshift", "arshift", "rol", "ror", "tobit", "bnot", "bswap", "tohex"):
-        calls = [f"bit.{name}({', '.join(rng.choices(OPERANDS, k=rng.choice([2, 2, 3])))})" for _ in range(150)]
-        source = SHOW + "return {" + ", ".join(f"all({call})" for call in [*calls, "bit.tohex(-2)"]) + "}"
-        compiled, in_lua = (evaluate(engine, source) for engine in engines)
-        assert dict(zip(calls, compiled, strict=False)) == dict(zip(calls, in_lua, strict=False))
+    bits = {operand: bits_of(in_plain_lua(f"return {operand} + 0")()) for operand in OPERANDS}
+    for name, model in BIT_MODELS.items():
+        calls = [rng.choices(OPERANDS, k=rng.choice([2, 2, 3])) for _ in range(150)]
+        source = "return {" + ", ".join(f"bit.{name}({', '.join(call)})" for call in calls) + "}"
+        for call, result in zip(calls, evaluate(engine, source), strict=True):
+            expected = model(*map(bits.get, call))
+            assert result == (expected if name == "tohex" else signed(expected)), (name, call)
+    assert evaluate(engine, "return bit.tohex(-2)") == b"fffffffe"
 
 
 @pytest.mark.slow
-def test_compiled_lua_struct_library_matches_lua_fallback(engines):
+def test_struct_in_c_matches_its_lua_version(engines):
     rng, packed_count = random.Random(5), 0
     options = [*"bBhHiIlLTfdxs<> ", "i3", "I7", "i8", "I1", "c", "c2", "Bc0", "c0", *"bd" * 3]
     options += ["i9", "i0", "!4", "?"]
@@ -308,18 +395,16 @@ def test_compiled_lua_struct_library_matches_lua_fallback(engines):
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(not IS_LUA_STATIC, reason="only the linker can replace the string hash, and not in the Lua of lupa")
 @pytest.mark.parametrize("size", [100, 3000])
-def test_similar_long_lua_strings_rarely_collide_as_table_keys(size):
+def test_similar_long_lua_strings_rarely_collide_as_table_keys(engine, size):
     """`pairs` lists keys that share a hash in the reverse of the order in which they were added."""
-    if "-DREDAN_STATIC_LUA" not in make_plan().flags.get("kvservice.scripting.host_compiled", []):
-        pytest.skip("needs the static library of Lua 5.1.5")
     source = f"""
         local set, previous, reversed = {{}}, 0, 0
         for n = 100, 163 do set[('a'):rep({size}) .. n % 100 + 10 .. 'a'] = n end
         for _, n in pairs(set) do previous, reversed = n, reversed + (n == previous - 1 and 1 or 0) end
         return reversed"""
-    compiled, stock = (evaluate(engine_with(host), source) for host in HOSTS)
-    assert compiled < 15 < 25 < stock
+    assert evaluate(engine, source) < 15 < 25 < in_plain_lua(source)()
 
 
 @pytest.mark.slow
@@ -334,10 +419,10 @@ def test_long_lua_strings_stay_interned_across_garbage_collection():
           if text:sub(#padding + 1) ~= tostring(n) or text ~= padding .. n then return step end
         end
         return 0"""
-    assert [evaluate(engine_with("compiled"), source, size) for size in (b"29", b"254", b"700")] == [0] * 3
+    assert [evaluate(small_engine(), source, size) for size in (b"29", b"254", b"700")] == [0] * 3
 
 
-def test_strings_convert_to_the_same_numbers_as_in_stock_lua(engines):
+def test_strings_convert_to_the_same_numbers_as_in_stock_lua(engine):
     source = "return string.format('%.17g %.17g', tonumber(ARGV[1]) or -1, tonumber(ARGV[1]) and ARGV[1] + 0 or -1)"
     expected = in_plain_lua("local ARGV = {...} " + source)
     rng = random.Random(1)
@@ -345,5 +430,4 @@ def test_strings_convert_to_the_same_numbers_as_in_stock_lua(engines):
         digits = "".join(rng.choices("0123456789", k=rng.randrange(22)))
         before, after = rng.choice(["", "", "", " ", "-", "0x"]), rng.choice(["", "", "", " ", ".5", "e3", "x"])
         text = (before + digits + after).encode()
-        for engine in engines:
-            assert evaluate(engine, source, text) == expected(text), text
+        assert evaluate(engine, source, text) == expected(text), text

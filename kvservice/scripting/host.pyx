@@ -1,9 +1,13 @@
-"""Lua 5.1 of the distribution, linked into the node: the compiled ``Host`` of engine.py. The fallback is lupa_host.py.
+"""The Lua state in which engine.py runs scripts. host.pyi describes the interface.
 
-The work is done in C (lua_host.h), because Lua's errors must not unwind through Cython's frames.
+The work is done in C (lua_host.h), because Lua's errors must not unwind through Cython's frames. lua_api.h says
+which Lua library it uses.
 """
 
 from cpython.ref cimport PyObject
+
+import os
+from importlib.util import find_spec
 
 from kvservice.keyspace.pausing import pause
 from kvservice.protocol.encoding import format_double
@@ -24,6 +28,8 @@ cdef extern from "lua_host.h":
         Limits limits
         lua_State* state
 
+    bint IS_LUA_LINKED
+    const char* bind_lua(const char* path)
     int host_open(State*, size_t, object sources, object services, object helpers) except -1
     object host_enter(State*, int, int, object text, double, object keys, object arguments, object call, object pause)
     void host_stop(State*)
@@ -38,8 +44,25 @@ cdef tuple HELPERS = (
 )
 
 
-cdef class CompiledHost:
-    """One Lua state. ``engine.Host`` describes the methods."""
+cdef bind_lua_of_lupa():
+    """Find Lua's functions in lupa's extension module. It is looked for only now, because pip builds elsewhere."""
+    cdef const char* problem = "lupa.lua51 is not installed"
+    if find_spec("lupa") is not None and (spec := find_spec("lupa.lua51")) is not None:
+        problem = bind_lua(os.fsencode(spec.origin))
+    if problem != NULL:
+        raise ImportError(
+            f"Redan needs the Lua 5.1 of the package lupa, but {os.fsdecode(problem)}. "
+            "Install lupa from its wheel, or install liblua5.1-0-dev and build Redan again."
+        )
+
+
+IS_LUA_STATIC = IS_LUA_LINKED
+if not IS_LUA_LINKED:
+    bind_lua_of_lupa()
+
+
+cdef class Host:
+    """One Lua state."""
 
     cdef State host
     cdef dict services
