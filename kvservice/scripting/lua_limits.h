@@ -25,6 +25,7 @@ enum { NOT_STOPPED, STOPPED_BY_CALLER, STOPPED_BY_MEMORY, STOPPED_BY_EXCEPTION }
 #define STEPS_PER_CLOCK_READ 20000 /* a step takes a few nanoseconds */
 #define HOOK_INTERVAL_MAX 1000
 #define HOOK_INTERVAL_BYTES ((size_t)1 << 29) /* the hook's interval times the memory in use */
+#define SAMPLED_FROM 32                       /* Lua hashes all bytes of a shorter string */
 #define BLOCK_OVERHEAD_BYTES 16               /* what malloc adds to a block */
 #define SPARE_BYTES_MAX (512 << 10)           /* about what one cycle of the collector frees */
 #ifdef __SANITIZE_ADDRESS__
@@ -113,6 +114,15 @@ static inline void spend(lua_State *L, Limits *limits, size_t steps) {
     count_steps(limits, steps);
     raise_if_stopped(L, limits);
 }
+
+#if !IS_LUA_LINKED
+/* Without the hash of lua_strings.h, Lua may compare a new long string with thousands of similar ones. */
+static inline void push_counted_string(lua_State *L, const char *text, size_t size) {
+    if (size >= SAMPLED_FROM) count_steps(limits_of(L), STEPS_PER_CLOCK_READ / 4);
+    lua_pushlstring(L, text, size);
+}
+#define lua_pushlstring push_counted_string
+#endif
 
 /* The steps to charge for an operation of unknown cost: as many as for one instruction. */
 static inline size_t instruction_steps(Limits *limits) { return STEPS_PER_CLOCK_READ / limits->hook_interval; }

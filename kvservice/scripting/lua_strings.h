@@ -9,7 +9,6 @@
 
 #ifdef REDAN_STATIC_LUA
 
-#define SAMPLED_FROM 32    /* Lua hashes all bytes of a shorter string */
 #define BYTEWISE_MAX 256   /* up to this length the hash is that of Redis, and so is the order of `pairs` */
 #define EXACT_DIGITS 15    /* a double holds every integer of this length */
 #define WHITE_BITS 3
