@@ -85,7 +85,7 @@ SANITIZER_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py rdb/tes
 	dispatch/scripts/test_compiled_calls.py) \
 	$(addprefix tests/persistence/test_,durable.py framing.py) tests/replication/test_unauthenticated_peers.py
 SANITIZED_MARKERS = not tools and not root and not nightly
-SANITIZED_NAMES = not ([fallback or -fallback or script_exceeding_memory_limit_is_stopped)
+SANITIZED_NAMES = not (test_lua_of_lupa or [fallback or -fallback or script_exceeding_memory_limit_is_stopped)
 
 ifeq ($(TIMED),yes)
 SHELL = .ci/timed

@@ -46,8 +46,10 @@ cdef tuple HELPERS = (
 
 cdef bind_lua_of_lupa():
     """Find Lua's functions in lupa's extension module. It is looked for only now, because pip builds elsewhere."""
+    import lupa
+
     cdef const char* problem = "lupa.lua51 is not installed"
-    if find_spec("lupa") is not None and (spec := find_spec("lupa.lua51")) is not None:
+    if (spec := find_spec(".lua51", lupa.__name__)) is not None:
         problem = bind_lua(os.fsencode(spec.origin))
     if problem != NULL:
         raise ImportError(
