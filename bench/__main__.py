@@ -46,8 +46,8 @@ def unmet_requirements(names: Sequence[str], *, is_quick: bool) -> Iterator[str]
     with Redan("os") as node:
         node.start()
         with node.client() as client:
-            if client.info(b"server")["redan_hot_path"] != "compiled":
-                yield "the compiled modules"
+            if client.info(b"server")["redan_grpc_server"] != "compiled":
+                yield "a build with nghttp2 and OpenSSL"
 
 
 def run_module(arguments: Sequence[str], results: str) -> None:

@@ -169,8 +169,8 @@ expose it to an untrusted network.
 
 - It receives and decompresses a message of health or reflection, up to `grpc_max_message_bytes`, before the node can
   refuse it. For any open call, it buffers as much input as its flow control allows.
-- It cannot tell connections apart or close one. Idle connections without credentials can use up all connections, and
-  the health Watch of a real client can be displaced.
+- It cannot tell connections apart, so it closes any connection that has had no call for five minutes, and no other.
+  Connections without credentials can use up all connections, and the health Watch of a real client can be displaced.
 - It keeps a call whose reply is unread until the client disconnects. Enough such calls keep other calls out.
 """
 

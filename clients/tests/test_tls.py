@@ -70,7 +70,7 @@ class Case(NamedTuple):
 TURNED_AWAY: Final = "certificate|alert|reset|closed|pipe|EOF|Unwrap failed"
 """A client that is already writing may find the connection closed before it reads the node's alert."""
 NO_ALERT: Final = "" if HAS_HTTP2 else "|Failed to connect"
-"""Without the compiled modules, grpcio's server closes the connection with no alert, so grpc-js reports no cause."""
+"""grpc.aio's server closes the connection with no alert, so grpc-js reports no cause."""
 REFUSED: Final = {
     "other CA": Case(trusts="foreign", says="verif|issuer|certification path|self.signed"),
     "expired node": Case("expired", says="expired"),

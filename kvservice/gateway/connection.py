@@ -9,7 +9,7 @@ output. A client with more than ``output_buffer_bytes_max`` is disconnected once
 encoded or sent, the connection is closed and nothing is raised.
 Leaves to the caller: running the commands (dispatch) and accepting connections (gateway/listener).
 Bounds: reading pauses when more than ``PENDING_MAX`` submissions await a commit or more than ``BACKLOG_MAX`` input
-slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (uvloop's size) may
+slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (front.pyx) may
 be buffered. Parsing, and with it reading, also pauses for lack of memory (gateway/buffered_session). Until a client has
 authenticated, slices are shorter, a command that waits pauses reading, and a full write buffer closes the connection.
 A client whose writes are slowed, or whose long pipeline runs in parts, is not read until it has the replies.
@@ -54,7 +54,7 @@ BACKLOG_MAX: Final = 16
 READ_SLICE_BYTES: Final = 16 * 1024
 """Input parsed and run per connection and event-loop iteration, as in Redis: a few milliseconds of small commands.
 
-uvloop reads up to 32 times 256 KiB per iteration, so without this limit one flooding client stalls others for seconds.
+One read brings up to 256 KiB, so without this limit one flooding client would stall the others.
 """
 UNAUTHENTICATED_SLICE_BYTES: Final = 1024
 """Every two bytes of input can cause an error reply, which takes a kilobyte of memory until it is encoded."""
@@ -136,7 +136,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register the session, unless protected mode denies the client."""
-        transport = cast(asyncio.Transport, transport)  # uvloop's transports do not inherit from this class
+        transport = cast(asyncio.Transport, transport)  # the front's transport does not inherit from this class
         self._transport = transport
         sock: socket.socket | None = transport.get_extra_info("socket")
         self.is_unix = sock is not None and sock.family == socket.AF_UNIX

@@ -48,6 +48,8 @@ def test_wal_keeps_working_after_forked_child_exits(tmp_path: Path, reports: Rep
     wal = started(tmp_path / "wal", reports)
     reports.append(wal, [entry(1, 300)], 1)
     reports.wait_for_token(1)
+    # The child would hang if it freed a channel of grpc.aio that an earlier test has left as garbage.
+    gc.collect()
     child = os.fork()
     if not child:
         signal.alarm(60)

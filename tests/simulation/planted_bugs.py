@@ -165,7 +165,7 @@ class Expected(NamedTuple):
     """How the simulator finds a bug."""
 
     violation: str | tuple[str, ...]
-    """The start of the reason for which the run fails; several if that depends on the compiled modules."""
+    """The start of the reason for which the run fails; several if more than one checker can find it first."""
     conditions: Conditions = ANY
     """Conditions under which the bug shows soon. Any run may show it, but not within the time that a test has."""
     seed: int = 0

@@ -1,4 +1,4 @@
-"""The cluster port of real nodes: redirections on every path, with TLS, with and without the compiled server."""
+"""The cluster port of real nodes: redirections on every path, with TLS, and with a shard on grpc.aio."""
 
 import socket
 import subprocess

@@ -25,7 +25,7 @@ SECRET = ("--cluster-secret", "a secret of the cluster")
 
 
 class Pods(ClusterProcesses):
-    """Three nodes named NAME.pods.DOMAIN, with the aliases NAME.DOMAIN. n3 runs without compiled modules."""
+    """Three nodes named NAME.pods.DOMAIN, with the aliases NAME.DOMAIN. n3 runs on grpc.aio."""
 
     def __init__(self, folder: Path, hosts: HostsFile, domain: str, port: int) -> None:
         self.folder, self.hosts, self.domain, self.port = folder, hosts, domain, port

@@ -73,7 +73,7 @@ def replies_to_random_scripts(node, seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_batched_random_scripts_get_same_replies_as_with_python_fallback(new_node, seed):
+def test_batched_random_scripts_get_same_replies_as_on_the_general_path(new_node, seed):
     front, python = new_node(), new_node(has_front=False)
     assert [*replies_to_random_scripts(front, seed)] == [*replies_to_random_scripts(python, seed)]
     assert not front.node.replica.this_node.calls
