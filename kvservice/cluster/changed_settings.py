@@ -16,7 +16,7 @@ from typing import Final
 from kvservice.cluster.settings_record import SettingsRecord
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import OutcomeUnknownError, RedanError
-from kvservice.node.cluster_wide import CLUSTER_WIDE, change_for_cluster, has_values, level_needed
+from kvservice.node.cluster_wide import CLUSTER_WIDE, can_store, change_for_cluster, has_values
 from kvservice.node.config_names import REPLICATED_ONLY
 from kvservice.observability.logs import Event, Log
 from kvservice.state_machine.shard_plan import HOME
@@ -56,7 +56,7 @@ class ChangedSettings:
         node, after = self._replica.this_node, self._replica.timers.after
         left = self._values()
         node.prefer_settings(left)
-        values = {name: value for name, value in left.items() if level_needed(name, value) <= node.machine.level}
+        values = {name: value for name, value in left.items() if can_store(name, node.machine.level)}
 
         def ended(error: RedanError | None) -> None:
             # While a shard is down, the outcome stays unknown. Each further try could undo a later CONFIG SET.

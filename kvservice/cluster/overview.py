@@ -171,7 +171,7 @@ def overview(client: ClusterClient, endpoints: Sequence[str]) -> Overview:
 
 
 def choose_verdict(verdicts: list[cluster_pb2.Verdict]) -> cluster_pb2.Verdict | None:
-    """Return the first verdict, unless another one reports stalled writes, which an earlier version cannot see."""
+    """Return the first verdict, unless another one reports stalled writes, which a hung leader may not know of."""
     return max(verdicts, key=lambda verdict: bool(_stalls(verdict)), default=None)
 
 
@@ -184,8 +184,7 @@ def correct_advice(verdict: cluster_pb2.Verdict, nodes: dict[str, Any]) -> None:
     for alarm in verdict.alarms:
         errors, has_advice, _ = alarm.text.rpartition(IF_STOPPED)
         names = [alarm.node] if alarm.node else list(nodes)
-        # The member_down alarm of an earlier version consists only of such advice.
-        if (has_advice or alarm.kind == "member_down") and all(nodes.get(name) is not None for name in names):
+        if has_advice and all(nodes.get(name) is not None for name in names):
             alarm.text = f"{errors}{alarm.node or 'Every member'} is running. "
             alarm.text += "Check the network between the peer ports, the certificates and the cluster secret."
             alarm.ClearField("commands")

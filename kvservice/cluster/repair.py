@@ -6,8 +6,8 @@ loads the snapshot and reapplies the later entries from its own log → it resum
 digest matches (cluster/containment).
 
 A majority can be wrong, and the outlier may then be the only node that has what clients were told. So a node repairs
-itself only if the cluster is at REPAIR_LEVEL, all other voters agree, and it has acknowledged no write since the
-digests last matched. Otherwise an operator names the member to trust (``trust``).
+itself only if all other voters agree, and it has acknowledged no write since the digests last matched.
+Otherwise an operator names the member to trust (``trust``).
 
 Guarantees: one node is repaired at a time. An abandoned repair has changed nothing. A repair needs no leader, so it
 also works when every node is contained.
@@ -34,8 +34,6 @@ from persistence.errors import StorageError
 from replication.core.messages import InstallSnapshot
 from replication.node import Node
 
-REPAIR_LEVEL: Final = 3
-"""Earlier versions can diverge on a restart, often two nodes in the same way, so their majority proves nothing."""
 POLL_SECONDS: Final = 0.05
 RESEND_SECONDS: Final = 2.0
 """Pause before a snapshot is sent again. By then the receiver has reported whether it still needs one."""
@@ -142,8 +140,6 @@ class Repair:
     def obstacle(self) -> str:
         """Return why this contained node may not repair itself; "" if it may."""
         containment, divergence, voters = self._containment, self._divergence, self._other_voters()
-        if self._replica.machine.tables.level < REPAIR_LEVEL:
-            return "not every member runs a version that repairs"
         if silent := [voter for voter in voters if not containment.is_responsive(voter)]:
             return f"{silent[0]} does not answer"
         if (

@@ -6,9 +6,9 @@ writes that the user's clients have under way (dispatch/earlier_writes), as CLIE
 
 Each question to a member is answered within MEMBER_SECONDS. It is repeated while the answer says that writes remain.
 
-Guarantees: a member that is down, or too old to know the question, delays nothing. One that does not answer delays a
-change of a user by about a second, and keeps its old users until it has caught up. But it is asked again if it is known
-to have stopped clients, or while writes are slowed. Members of 0.5.0 do not wait for their writes.
+Guarantees: a member that is down delays nothing. One that does not answer delays a change of a user by about a second,
+and keeps its old users until it has caught up. But it is asked again if it is known to have stopped clients, or while
+writes are slowed. Members of 0.5.0 do not wait for their writes.
 """
 
 from __future__ import annotations
@@ -26,7 +26,6 @@ from kvservice.dispatch.replica import Replica
 from kvservice.node.commands.acl import ASK_AGAIN, AWAIT_USERS
 from kvservice.node.commands.other_nodes import EARLIER_WRITES_SECONDS_MAX, MEMBER_SECONDS
 from kvservice.protocol.reply import ErrorReply, Reply
-from replication.feature_level import LEVEL_5
 
 TOPIC: Final = "users"
 HOP_SECONDS: Final = 0.25
@@ -78,7 +77,7 @@ class UserSync:
         until_s = now() + EARLIER_WRITES_SECONDS_MAX - 3 * SHARD_SECONDS
         while now() < until_s:
             reports = [shard_map.report_of(shard.number) for shard in shard_map.plan.shards] if shard_map.plan else []
-            others = [its.number for its in reports if its and its.number != shard_map.number and its.level >= LEVEL_5]
+            others = [its.number for its in reports if its and its.number != shard_map.number]
             asking = [self._check_other_shard(number, revision) for number in others]
             if all(await asyncio.gather(self._check_this_shard(revision), *asking)):
                 return True
@@ -104,9 +103,8 @@ class UserSync:
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
                 answer = await self._peers.peers.inspect(name, TOPIC, ANSWER_SECONDS, revision.to_bytes(8))
-        except (grpc.aio.AioRpcError, OSError) as error:
-            is_too_old = isinstance(error, grpc.aio.AioRpcError) and error.code() is grpc.StatusCode.UNIMPLEMENTED
-            return is_too_old or self._may_leave_out(name, revision)
+        except (grpc.aio.AioRpcError, OSError):
+            return self._may_leave_out(name, revision)
         return self._take_answer(name, asks_again=answer == ASK_AGAIN)
 
     def _take_answer(self, who: str | int, *, asks_again: bool) -> bool:

@@ -22,10 +22,8 @@ from kvservice.node.acl.checks import denial, may_set_keys_of
 from kvservice.node.acl.rules import User
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.table import Args
-from kvservice.state_machine.shard_plan import HOME
 from kvservice.state_machine.tables.leases import Place
 from redan.kv.v1 import kv_pb2
-from replication.feature_level import LEVEL_5
 
 
 class Use(Enum):
@@ -54,7 +52,7 @@ async def check_lease(backend: Backend, context: CallContext, lease_id: int, use
         return
     session.check(*((GET, number, b"1") if use is Use.LIST_KEYS else (KEEP, number)))
     # Listing and revoking read or delete the keys, so the owner needs the permission for them too.
-    lease = await _read(backend, session, number, skips_own_keys=use in (Use.RENEW, Use.LOCK))
+    lease = await _read(session, number, skips_own_keys=use in (Use.RENEW, Use.LOCK))
     if lease is None:
         return
     _check_keys(session, lease.keys, is_read=use is Use.LIST_KEYS)
@@ -73,7 +71,7 @@ async def check_attach(
         return
     number, place = lease_number(request.lease_id), (request.database, request.key)
     _check_keys(session, [place])
-    if (lease := await _read(backend, session, number, skips_own_keys=True)) is None:
+    if (lease := await _read(session, number, skips_own_keys=True)) is None:
         return
     _check_keys(session, lease.keys)
     if (owner := _other_owner(backend, session, lease)) is None:
@@ -108,10 +106,9 @@ def _other_owner(backend: Backend, session: ApiSession, lease: LeaseState) -> Us
     return None if owner is None or (caller is not None and may_set_keys_of(caller, owner)) else owner
 
 
-async def _read(backend: Backend, session: ApiSession, number: bytes, *, skips_own_keys: bool) -> LeaseState | None:
+async def _read(session: ApiSession, number: bytes, *, skips_own_keys: bool) -> LeaseState | None:
     """Return a lease, or None if it has ended: a retry with a request id may still get its first reply."""
-    has_owners = _has_owners(backend)
-    args = [ACCESS, number, session.user if skips_own_keys else b""] if has_owners else [GET, number, b"1"]
+    args = [ACCESS, number, session.user if skips_own_keys else b""]
     # This read is the node's own, so the caller needs no permission for it.
     reader = session.unrestricted()
     try:
@@ -124,10 +121,4 @@ async def _read(backend: Backend, session: ApiSession, number: bytes, *, skips_o
     if reply is None:
         # Otherwise the call could reach a lease that is granted to another user right now.
         raise LeaseNotFound
-    return LeaseState(*list_of(reply)) if has_owners else LeaseState(b"", False, False, list_of(reply)[2])
-
-
-def _has_owners(backend: Backend) -> bool:
-    """Return whether both this shard and the one that has the leases are at a level that knows their owners."""
-    home = backend.replica.this_node.shard_map.report_of(HOME) if backend.config.shard != HOME else None
-    return backend.replica.machine.level >= LEVEL_5 and (home is None or home.level >= LEVEL_5)
+    return LeaseState(*list_of(reply))

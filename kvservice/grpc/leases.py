@@ -21,7 +21,6 @@ from kvservice.grpc.scan import cursor_in, token_at
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
-from replication.feature_level import LEVEL_5
 
 TTL_MS: Final = range(1_000, 30 * 86_400_000 + 1)
 """A shorter lease would expire at every failover. For a longer one, use a key with a TTL."""
@@ -55,8 +54,8 @@ class LeaseCalls:
         milliseconds = ttl_ms(request.ttl, "ttl")
         if milliseconds not in TTL_MS:
             raise InvalidField("ttl", f"must be between 1 second and 30 days, got {milliseconds} ms")
-        owner = [self._backend.session(context).user] if self._backend.replica.machine.level >= LEVEL_5 else []
-        number = await self._write(context, request, [GRANT, b"%d" % milliseconds, *owner])
+        owner = self._backend.session(context).user
+        number = await self._write(context, request, [GRANT, b"%d" % milliseconds, owner])
         return kv_pb2.LeaseGrantResponse(
             header=self._backend.header_for(context), lease_id=number, ttl=duration_of(milliseconds)
         )

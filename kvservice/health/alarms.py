@@ -210,7 +210,7 @@ def awaited(facts: Facts) -> str:
     }
     if found := [f"{resource} {', '.join(names)}" for resource, names in suspects.items() if names]:
         return " and ".join(found)
-    # Members of an earlier version do not report what they wait for.
+    # No member reports a cause.
     lags = facts.of_leader.lags
     late = [voter for voter in voters if lags.get(voter.name)] or voters
     return f"the disk or network of {', '.join(voter.name for voter in late)}"

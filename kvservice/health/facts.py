@@ -70,7 +70,7 @@ class BrokenLink(NamedTuple):
 
 def running(members: list[MemberFacts]) -> set[str]:
     """Return the names of the members that this node, or any that reports to it, is in contact with."""
-    heard = {name for member in members if member.report is not None for name in member.report.hears or ()}
+    heard = {name for member in members if member.report is not None for name in member.report.hears}
     return {member.name for member in members if member.is_up or member.name in heard}
 
 
@@ -141,7 +141,7 @@ class Facts(Struct, frozen=True):
         """Whether a majority is up, but cannot commit."""
         if self.of_leader.progress.is_stalled:
             return True
-        # There may be no leader to say so, or one of an earlier version.
+        # There may be no leader to say so.
         voters = self.reachable_voters
         return sum(not voter.progress.is_disk_hung for voter in voters) < self.majority <= len(voters)
 
@@ -166,7 +166,7 @@ class Facts(Struct, frozen=True):
 
     def unreachable_from(self, member: MemberFacts) -> list[str] | None:
         """Return the members to which a member has no working link, or None if it has not reported its links."""
-        if member.report is None or member.report.hears is None:
+        if member.report is None:
             return None
         broken = {link.target for link in self.broken_links if link.source == member.name}
         reached = {member.name, *member.report.hears} - broken

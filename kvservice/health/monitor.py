@@ -202,7 +202,7 @@ class Vitals:
             silent_s=int(member.silent_s),
             disk_free_bytes=disk.free_bytes if disk else None,
             disk_bytes=disk.total_bytes if disk else None,
-            lag_s=report.progress.lag_s if report and report.hears is not None else None,
+            lag_s=report.progress.lag_s if report else None,
             memory_bytes=report.memory_bytes if report else None,
             resident_bytes=report.resident_bytes or None if report else None,
             unreachable=facts.unreachable_from(member),
@@ -254,7 +254,7 @@ class Vitals:
             shards=shards,
             moved_s=self._moved_s,
             importing=self._node.machine.context.tables.of(ImportTable).running,
-            broken_links=self.roster.broken_links(members, leader, monotonic()),
+            broken_links=self.roster.broken_links(members, monotonic()),
         )
 
     def _announce(self, alarms: list[Alarm], now_s: float) -> None:

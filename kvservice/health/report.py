@@ -61,8 +61,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     lags: dict[str, int] = {}
     """Set by the leader only: how many entries each reachable member is behind."""
     progress: Progress = NOT_WAITING
-    hears: list[str] | None = None
-    """The other members that this node is in contact with; None from a version that does not report its links."""
+    hears: list[str] = []
+    """The other members that this node is in contact with."""
     differs_from: list[str] = []
     """The members whose state digest differs from this node's."""
     repair_obstacle: str = ""
@@ -99,7 +99,7 @@ class Report(Struct, frozen=True, omit_defaults=True):
     rotating: list[str] = []
     """The names of the settings that admit more callers while a credential is being changed."""
     needs_password: bool | None = None
-    """Whether clients have to log in; None while the node may not know its users, and from an earlier version."""
+    """Whether clients have to log in; None while the node may not know its users."""
     is_read_replica: bool = False
     is_upgrade_held: bool = False
     is_peer_port_open: bool = False
@@ -124,7 +124,7 @@ class Report(Struct, frozen=True, omit_defaults=True):
 
 
 def decode_report(content: bytes) -> Report | None:
-    """Decode a report. Return None if it is empty, as from an earlier version, or cannot be parsed."""
+    """Decode a report. Return None if it is empty or cannot be parsed."""
     try:
         return msgpack.decode(content, type=Report)
     except (DecodeError, UnicodeDecodeError):

@@ -83,14 +83,11 @@ class Roster:
             found.append(MemberFacts(name, not configuration.is_learner(name), is_up, silent_s, reports.get(name)))
         return found
 
-    def broken_links(self, members: list[MemberFacts], leader: str | None, now_s: float) -> list[BrokenLink]:
+    def broken_links(self, members: list[MemberFacts], now_s: float) -> list[BrokenLink]:
         """Return the links between running members that have not worked for BROKEN_SECONDS."""
         alive, links = running(members), list[BrokenLink]()
         for member in members:
-            errors, report = member.progress.link_errors, member.report
-            if member.name == leader and report is not None and report.hears is None:
-                # A leader of an earlier version reports only who answers it.
-                errors = dict.fromkeys(sorted(alive - {member.name, *report.lags}), "it does not answer")
+            errors = member.progress.link_errors
             links += [BrokenLink(member.name, name, error) for name, error in errors.items() if name in alive]
         self.broken_since = {link[:2]: self.broken_since.get(link[:2], now_s) for link in links}
         return [link for link in links if now_s - self.broken_since[link[:2]] >= BROKEN_SECONDS]

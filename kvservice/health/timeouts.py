@@ -1,19 +1,16 @@
 """Checks the relations between the times after which a node counts as slow, stalled, cut off or gone.
 
-Guarantees: constants are asserted, but a setting causes only a warning, because earlier versions started with it.
+Guarantees: constants are asserted, but a setting causes only a warning, because the node still works with it.
 Leaves to the caller: calling ``check_timeouts`` at the start.
 """
 
 from kvservice.cluster import containment, fitness, liveness
 from kvservice.cluster.group import DIGEST_SECONDS_MAX
 from kvservice.dispatch import lag
-from kvservice.dispatch.leader.dead_nodes import GONE_SECONDS
 from kvservice.health.facts import WORKING_SYNC_SECONDS
 from kvservice.health.progress import STALL_ALARM_MS
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
-from kvservice.state_machine.tables.blocked_clients import GIVEN_MS
-from replication.feature_level import LEVEL_6
 from replication.sync_timer import HUNG_MS
 
 log = Log("cluster")
@@ -30,8 +27,4 @@ def check_timeouts(config: Config) -> None:
 
     if 0 < config.closes_clients_after_ms <= (election_ms := config.election_timeout_ms * 3 // 2):
         advice = f"set cut_off_after_ms above {election_ms}, or an ordinary failover may close clients' connections"
-        log.warning(Event.TIMEOUTS_CONFLICT, advice=advice)
-    # The leader notices a silent member within two election timeouts.
-    if 0 < config.feature_level_max < LEVEL_6 and 2 * config.election_timeout_ms + 1000 * GONE_SECONDS >= GIVEN_MS:
-        advice = "lower election_timeout_ms or raise feature_level_max, or elements popped for a dead node may be lost"
         log.warning(Event.TIMEOUTS_CONFLICT, advice=advice)

@@ -20,14 +20,12 @@ from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.search.defaults import SEARCH_DEFAULTS, parse_default
 from kvservice.settings.config import Config
-from replication.feature_level import LEVEL_3, LEVEL_7, LEVEL_8
+from replication.feature_level import LEVEL_8
 
 CLUSTER_WIDE: Final[Mapping[str, str]] = {
     name: name.replace("-", "_") for name in sorted({*DECIDED_BY_LEADER, *REPLICATED_ONLY})
 } | {name: fields_of(name)[0] for name in sorted(APPLIED_BY_EACH_NODE)}
 """Each setting with its field of ``Config``, or the first of several."""
-SHARED_LEVEL: Final = 2
-"""The feature level from which cluster-wide settings are part of the replicated state."""
 POLL_SECONDS: Final = 0.002
 POLLS_MAX: Final = 500
 """A node that has not applied the change after this many polls goes on without waiting longer."""
@@ -52,13 +50,9 @@ def _stored(name: str, value: object) -> str:
     return letters_of(text) if name == NOTIFY else text
 
 
-def level_needed(name: str, value: str) -> int:
-    """Return the feature level below which a member would fail to apply a value, or would ignore it."""
-    if name in APPLIED_BY_EACH_NODE or name == PERCENTILES:
-        return LEVEL_8
-    if name in SEARCH_DEFAULTS:
-        return LEVEL_7
-    return LEVEL_3 if (name, value) == ("busy-reply-threshold", "0") else SHARED_LEVEL
+def can_store(name: str, level: int) -> bool:
+    """Return whether every member at a feature level applies the cluster's value of a setting."""
+    return level >= LEVEL_8 or (name not in APPLIED_BY_EACH_NODE and name != PERCENTILES)
 
 
 def has_values(node: ThisNode, values: Mapping[str, str], *, stores_all: bool = False) -> bool:

@@ -23,7 +23,6 @@ from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.subscriptions import Subscriptions
 from persistence.portable import resident_bytes
-from replication.feature_level import LEVEL_3
 
 if TYPE_CHECKING:
     from kvservice.node.this_node import ThisNode
@@ -219,13 +218,12 @@ class Reading:
 
     def by_database(self) -> Mapping[str, Parts]:
         """Return the counts of the databases that have keys."""
-        has_field_expiry = self.node.machine.level >= LEVEL_3
         return {
             str(database.index): {
                 "keys": database.key_count,
                 "expires": database.expiry_count,
                 "avg_ttl": average_ttl_ms(database, self.now_ms),
-                **({"subexpiry": len(database.expiring_hashes)} if has_field_expiry else {}),
+                "subexpiry": len(database.expiring_hashes),
             }
             for database in self.databases
             if database.key_count

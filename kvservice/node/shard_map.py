@@ -57,10 +57,10 @@ class Report(msgspec.Struct, frozen=True):
     stamp_ms: int = 0
     """The time of the last entry that the node has applied."""
     level: int = 0
-    """The shard's feature level; 0 from a node that knows no level above 4."""
+    """The shard's feature level."""
     config_epoch: int = 0
     sightings: dict[str, Sighting] = {}
-    """By member. This field and the one before are empty from a node of version 0.4.0 or earlier."""
+    """By member."""
 
 
 class ShardMap:

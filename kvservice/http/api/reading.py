@@ -14,7 +14,6 @@ from typing import Annotated, Any, Final
 from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import astuple
 
-from kvservice.commands.internal import versions
 from kvservice.commands.internal.txn import digest_of
 from kvservice.grpc.commands import bytes_of, integer_of, list_of
 from kvservice.grpc.kv import TTL_NO_KEY
@@ -38,7 +37,6 @@ from kvservice.http.api.values import (
 from kvservice.keyspace.values import compact
 from kvservice.protocol.reply import Status
 from kvservice.protocol.reply_size import size_of
-from replication.feature_level import LEVEL_3
 
 SCAN_COMMANDS: Final = {"hash": b"HSCAN", "set": b"SSCAN", "zset": b"ZSCAN"}
 TEXT_COMMANDS: Final = {"string": b"GET", "ReJSON-RL": b"JSON.GET"}
@@ -120,8 +118,8 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
 
 
 async def _version_of(call: Call, name: bytes) -> int | UnsetType:
-    """Return the version of a key, or UNSET if the user may not GET it or the cluster's feature level is too low."""
-    if not call.may(b"GET", name) or call.replica.machine.level < versions.LEVEL:
+    """Return the version of a key, or UNSET if the user may not GET it."""
+    if not call.may(b"GET", name):
         return UNSET
     return (await read_version(call.session, name)).version
 
@@ -129,7 +127,7 @@ async def _version_of(call: Call, name: bytes) -> int | UnsetType:
 async def _with_ttls(call: Call, name: bytes, fields: list[bytes], entries: list[Entry]) -> list[Entry]:
     """Add the TTLs of fields, if the user may read them. Fields that have gone since the scan are left out."""
     command = (b"HPTTL", name, b"FIELDS", b"%d" % len(fields), *fields)
-    if not fields or call.replica.machine.level < LEVEL_3 or not call.may(*command):
+    if not fields or not call.may(*command):
         return entries
     ttls_ms = list_of(await call.run(*command))
     for entry, ttl_ms in zip(entries, ttls_ms, strict=True):

@@ -3,9 +3,8 @@
 Guarantees: CONFIG GET answers every name that Redis knows, with a value that is true of this server. CONFIG SET changes
 all settings or none. It accepts whatever CONFIG GET returns, because tools write back what they read, and settings that
 have no meaning here (node/config_names). Settings are changed by a log entry, and then override a node's own values
-until those change (cluster/changed_settings). Until every member can read that entry, a cluster refuses to change the
-settings that the leader applies for all, because they would change with every leader. What is not stored is passed on
-to the nodes that are up (node/setting_overrides), except the paths of TLS files, which belong to one machine.
+until those change (cluster/changed_settings). What is not stored is passed on to the nodes that are up
+(node/setting_overrides), except the paths of TLS files, which belong to one machine.
 Leaves to the caller: acting on changed settings (``config_changed``).
 Reference: the Redis command pages of CONFIG; texts of redis-server 7.
 """
@@ -17,13 +16,13 @@ from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.errors import NewerVersionNeeded, RedanError, RequestError
+from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.encoding_limits import RANGES, THRESHOLDS
 from kvservice.keyspace.events import NOTIFY, letters_of, shown
 from kvservice.keyspace.lazy_free import reset_freed_count
 from kvservice.node.acl.required import REQUIREPASS
 from kvservice.node.cluster_shape import is_clustered
-from kvservice.node.cluster_wide import SHARED_LEVEL, change_for_cluster, level_needed
+from kvservice.node.cluster_wide import change_for_cluster
 from kvservice.node.commands.acl import set_password
 from kvservice.node.commands.other_nodes import NOT_FOR_PEERS, ask_others, covers_cluster
 from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, REPLICATED_ONLY, TUNING, WHY
@@ -39,7 +38,6 @@ from kvservice.search.defaults import DEFAULT_SCORER, SEARCH_DEFAULTS, default_s
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
 from kvservice.settings.redis_names import (
-    NO_NAMES,
     REDIS_SETTINGS,
     ConfigSetError,
     change_redis_settings,
@@ -47,18 +45,11 @@ from kvservice.settings.redis_names import (
     redis_settings,
 )
 from kvservice.settings.values import format_switch, parse_size
-from replication.feature_level import LEVEL_7, LEVEL_8
+from replication.feature_level import LEVEL_8
 
 PERCENTILES_MAX: Final = 8
 """Redis has no bound; this is more than any dashboard shows."""
 TLS_FILES: Final = ("tls-cert-file", "tls-key-file", "tls-ca-cert-file")
-
-OF_THE_CLUSTER: Final = (
-    "the leader decides this for all members, and any of them may lead: change the setting of every node and restart "
-    "one after the other"
-)
-OLD_LEADERS: Final = {"maxmemory": OF_THE_CLUSTER, "maxmemory-policy": OF_THE_CLUSTER}
-"""What is refused in a cluster below SHARED_LEVEL."""
 
 HELP: Final = """
 GET <pattern> [<pattern> ...]
@@ -122,7 +113,6 @@ class _Wanted:
         self.password: str | None = None
         """The cluster's new password; an empty one lets everybody in."""
         self._percentiles: tuple[float, ...] | None = None
-        is_shared = node.machine.level >= SHARED_LEVEL
         settings: list[tuple[str, str]] = []
         seen: set[str] = set()
         for name, value in pairs:
@@ -139,17 +129,14 @@ class _Wanted:
             if is_ended:
                 self.of_cluster[name] = ""
             elif name in THRESHOLDS:
-                number = _read_threshold(name, value)
-                if is_shared:
-                    self.of_cluster[name] = number
+                self.of_cluster[name] = _read_threshold(name, value)
             elif name == NOTIFY:
-                self.of_cluster[name] = _read_letters(value, is_shared)
+                self.of_cluster[name] = _read_letters(value)
             else:
                 self._read(name, value)
-        has_others = len(node.group.members()) > 1
         tried = node.config.model_copy()
         try:
-            change_redis_settings(tried, settings, OLD_LEADERS if has_others and not is_shared else NO_NAMES)
+            change_redis_settings(tried, settings)
         except ConfigSetError as refused:
             raise RequestError(str(refused)) from refused
         for name, _value in settings:
@@ -157,8 +144,6 @@ class _Wanted:
                 raise _refusal(name, "duplicate parameter")
             if _is_for_cluster(node, name):
                 self.of_cluster[name] = stored_value(name, tried)
-        if any(value and level_needed(name, value) > node.machine.level for name, value in self.of_cluster.items()):
-            raise NewerVersionNeeded
         self._tls = _load_tls(node, tried, [name for name, _value in settings if name in TLS_FILES])
         self._of_node = [(name, value) for name, value in settings if name not in self.of_cluster]
         self.for_peers = [pair for pair in pairs if pair[0] in SENT_TO_PEERS and pair[0] not in self.of_cluster]
@@ -182,12 +167,7 @@ class _Wanted:
             else:
                 self._percentiles = percentiles
         elif name in SEARCH_DEFAULTS:
-            choice = _read_search_default(name, value)
-            if self._node.machine.level >= LEVEL_7:
-                self.of_cluster[name] = choice
-            elif choice:
-                # An earlier version would ignore it, and answer the same query differently.
-                raise NewerVersionNeeded
+            self.of_cluster[name] = _read_search_default(name, value)
         elif name in FIXED:
             if not is_same(value, FIXED[name]):
                 raise _refusal(name, WHY.get(name, "can't set immutable config"))
@@ -215,7 +195,7 @@ class _Wanted:
 def _is_for_cluster(node: ThisNode, name: str) -> bool:
     """Return whether CONFIG SET stores a setting that a node can also have by itself in the cluster."""
     if name in DECIDED_BY_LEADER:
-        return node.machine.level >= SHARED_LEVEL
+        return True
     if node.machine.level < LEVEL_8 or (name not in APPLIED_BY_EACH_NODE and name != PERCENTILES):
         return False
     # The node's own value would have no effect beside a stored one.
@@ -258,15 +238,12 @@ def _read_search_default(name: str, value: str) -> str:
         raise _refusal(name, str(error)) from error
 
 
-def _read_letters(value: str, is_shared: bool) -> str:
+def _read_letters(value: str) -> str:
     """Parse the classes of keyspace notifications and return them as Redis prints them."""
     try:
-        letters = letters_of(value)
+        return letters_of(value)
     except ValueError as error:
         raise _refusal(NOTIFY, str(error)) from error
-    if letters and not is_shared:
-        raise NewerVersionNeeded
-    return letters
 
 
 def _check_tuning(name: str, value: str) -> None:

@@ -4,8 +4,8 @@ A command that names a client by its id always looks for it in the whole cluster
 decides. The caller's node has checked the permissions, and asks the other members of its shard
 (cluster/client_requests) and one node of each other shard, which asks its own members.
 
-Guarantees: the replies of other nodes come within ``WAIT_SECONDS``. Nodes that are known to be down, and those of
-version 0.2.0 and earlier, are left out. A command that stops clients then waits for their earlier writes.
+Guarantees: the replies of other nodes come within ``WAIT_SECONDS``. Nodes that are known to be down are left out.
+A command that stops clients then waits for their earlier writes.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, Plane
-from replication.feature_level import LEVEL_5
 
 ASK_SHARD: Final = b"REDAN.CLIENTS"
 NOT_FOR_PEERS: Final = "this command does not run for another node"
@@ -55,7 +54,7 @@ def covers_cluster(call: ServerCall, *, is_repeatable: bool) -> bool:
 def _other_shards(call: ServerCall) -> list[int]:
     shard_map = call.node.shard_map
     reports = [shard_map.report_of(shard.number) for shard in shard_map.plan.shards] if shard_map.plan else []
-    return [each.number for each in reports if each and each.number != shard_map.number and each.level >= LEVEL_5]
+    return [each.number for each in reports if each and each.number != shard_map.number]
 
 
 def ask_others(call: ServerCall, args: Args, combine: Callable[[list[Reply]], Reply]) -> Pending:

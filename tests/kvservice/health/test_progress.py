@@ -71,12 +71,11 @@ REFUSED = Report(hears=["n2"], progress=Progress(link_errors={"n3": "refused"}))
         ({"n1": REFUSED}, [BrokenLink("n1", "n3", "refused")]),
         ({"n1": REFUSED, "gone": "n3"}, []),
         ({"n1": REFUSED, "gone": "n3", "n2": Report(hears=["n3"])}, [BrokenLink("n1", "n3", "refused")]),
-        ({"n1": Report(lags={"n2": 0})}, [BrokenLink("n1", "n3", "it does not answer")]),
     ],
 )
 def test_peer_link_is_reported_broken_if_error_persists_and_peer_is_running(scene, links):
     roster = Roster("n1", 0, lambda _name: True)
-    assert [roster.broken_links(facts(**scene).members, "n1", now_s) for now_s in (0, 2, 3)] == [[], [], links]
+    assert [roster.broken_links(facts(**scene).members, now_s) for now_s in (0, 2, 3)] == [[], [], links]
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,6 @@ const NO_VERSION = "The console cannot check whether this key has changed. That 
 const NO_HSETEX =
   "Keeping a field's expiry needs the HSETEX permission. If this field has an expiry, saving anyway removes it.";
 const FIELD_GONE = "The field no longer exists.";
-const NOT_UPGRADED = "to run a newer version"; // that error has no code of its own
 const GONE = "The key no longer exists.";
 
 // `transaction` turns the values of the form's fields into { compare, commands }. `conflict` says why compare failed.
@@ -176,9 +175,7 @@ function editField(key, entry) {
       if (error.isConflict) throw new ApiError(error);
       if (error.applied !== "no") throw error;
       if (error.code === "NOPERM") throw conflictError(`${error.message}. ${NO_HSETEX}`);
-      // Until every member has been upgraded, no field has an expiry.
-      if (!error.message.includes(NOT_UPGRADED)) throw error;
-      await overwrite(typed);
+      throw error;
     }
   }
   return ask({

@@ -6,11 +6,7 @@ import shutil
 import subprocess
 
 import pytest
-from msgspec.json import encode
 
-from kvservice.dispatch.admission import too_new
-from kvservice.http.api.errors import failure_of
-from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import ROOT, NodeProcess
 from tests.kvservice.http.api.calling import url_of
@@ -87,8 +83,7 @@ def test_console_pages_are_accessible_and_update_as_cluster_nodes_fail(tmp_path)
 
 
 def test_console_edits_every_key_type_without_overwriting_concurrent_changes(node):
-    not_upgraded = encode(failure_of(too_new(TABLE.find_any(b"HSETEX")))).decode()
-    play("editing", {"n1": node}, NOT_UPGRADED=not_upgraded)
+    play("editing", {"n1": node})
 
 
 @pytest.mark.nightly

@@ -190,21 +190,6 @@ test("a field's expiry is shown, set and removed, and survives an edit", async (
   await cancel();
 });
 
-test("a field is edited in a cluster that is not upgraded yet", async () => {
-  await command("HSET", "older", "f", "old");
-  await open("older");
-  await page.route("**/v1/transaction", (route) =>
-    route.request().postData().includes("HSETEX")
-      ? route.fulfill({ status: 503, body: process.env.NOT_UPGRADED })
-      : route.continue(),
-  );
-  await press("Edit f");
-  await submit({ Value: "new" });
-  await closed();
-  await page.unroute("**/v1/transaction");
-  assert.equal(await command("HGET", "older", "f"), "new");
-});
-
 test("a user who cannot keep a field's expiry is warned", async () => {
   await command("HSETEX", "limited", "EX", 9000, "FIELDS", 1, "f", "old");
   await command("ACL", "SETUSER", "default", "-hsetex");
