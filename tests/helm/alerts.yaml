@@ -8,8 +8,7 @@ tests:
       - {series: 'redan_raft_has_leader{namespace="n",job="j",pod="a"}', values: "1x60"}
       - {series: 'redan_raft_has_leader{namespace="n",job="j",pod="b"}', values: "1x60"}
       - {series: 'redan_raft_voters{namespace="n",job="j",pod="a"}', values: "3x60"}
-      - {series: 'redan_raft_peer_active{namespace="n",job="j",pod="a",peer="b"}', values: "1x60"}
-      - {series: 'redan_raft_peer_active{namespace="n",job="j",pod="a",peer="c"}', values: "1x60"}
+      - {series: 'redan_cluster_may_fail{namespace="n",job="j",pod="a"}', values: "1x60"}
       - {series: 'redan_raft_term{namespace="n",job="j",pod="a"}', values: "7x60"}
       - {series: 'redan_memory_used_bytes{namespace="n",job="j",pod="a"}', values: "100x60"}
       - {series: 'redan_memory_max_bytes{namespace="n",job="j",pod="a"}', values: "0x60"}
@@ -22,7 +21,7 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'redan_raft_voters{namespace="n",job="j",pod="a"}', values: "1x60"}
-      - {series: 'redan_raft_peer_active{namespace="n",job="j",pod="a",peer="learner"}', values: "0x60"}
+      - {series: 'redan_cluster_may_fail{namespace="n",job="j",pod="a"}', values: "0x60"}
     alert_rule_test:
       - {eval_time: 30m, alertname: RedanQuorumAtRisk, exp_alerts: []}
   # Nobody knows a leader. In the other release all is well.
@@ -44,13 +43,9 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'redan_raft_voters{namespace="three",job="j",pod="a"}', values: "3x60"}
-      - {series: 'redan_raft_peer_active{namespace="three",job="j",pod="a",peer="b"}', values: "1x60"}
-      - {series: 'redan_raft_peer_active{namespace="three",job="j",pod="a",peer="c"}', values: "0x60"}
+      - {series: 'redan_cluster_may_fail{namespace="three",job="j",pod="a"}', values: "0x60"}
       - {series: 'redan_raft_voters{namespace="five",job="j",pod="a"}', values: "5x60"}
-      - {series: 'redan_raft_peer_active{namespace="five",job="j",pod="a",peer="b"}', values: "1x60"}
-      - {series: 'redan_raft_peer_active{namespace="five",job="j",pod="a",peer="c"}', values: "1x60"}
-      - {series: 'redan_raft_peer_active{namespace="five",job="j",pod="a",peer="d"}', values: "0x60"}
-      - {series: 'redan_raft_peer_active{namespace="five",job="j",pod="a",peer="e"}', values: "1x30 0x30"}
+      - {series: 'redan_cluster_may_fail{namespace="five",job="j",pod="a"}', values: "1x30 0x30"}
     promql_expr_test:
       - expr: count by (namespace) (ALERTS{alertname="RedanQuorumAtRisk",alertstate="firing"})
         eval_time: 20m

@@ -11,8 +11,6 @@ import yaml
 
 from tests.helm.charts import CHART, RELEASE, Manifest, one, ran, tool
 
-OLD_SETTINGS = {"data": {"redan.toml": 'maxmemory = "1gb"\n', "start.py": "pass\n"}}
-
 
 def upgrade(folder: Path, installed: dict[str, Manifest], values: str) -> tuple[int, str]:
     """Render the chart as if the cluster had the `installed` objects, which are keyed by kind."""
@@ -43,18 +41,17 @@ def test_helm_upgrade_rejects_changed_volume_settings(values: str, words: str, t
 
 
 @pytest.mark.parametrize(
-    ("annotation", "update", "is_kept"),
-    [("checksum/settings", "a", True), ("redan/settings", "b", True), ("redan/settings", "a", False)],
+    ("version", "is_refused"), [("0.1.0", True), ("0.4.0", True), ("0.6.0", False), ("0.10.0", False)]
 )
-def test_helm_upgrade_keeps_old_settings_configmap_while_old_pods_exist(
-    annotation: str, update: str, is_kept: bool, tmp_path: Path
+def test_helm_upgrade_from_too_old_a_release_is_refused_with_the_step(
+    version: str, is_refused: bool, tmp_path: Path
 ) -> None:
-    stateful_set = one("StatefulSet") | {"status": {"currentRevision": "a", "updateRevision": update}}
-    stateful_set["spec"]["template"]["metadata"]["annotations"] = {annotation: "x"}
-    code, text = upgrade(tmp_path, {"StatefulSet": stateful_set, "ConfigMap": OLD_SETTINGS}, "settings.maxmemory=2gb")
-    assert code == 0, text
-    kept = [found["data"] for found in yaml.safe_load_all(text) if found["metadata"]["name"] == "keys-redan-settings"]
-    assert kept == [OLD_SETTINGS["data"]] * is_kept
+    stateful_set = one("StatefulSet")
+    labels = stateful_set["metadata"]["labels"] | {"app.kubernetes.io/version": version}
+    code, text = upgrade(tmp_path, {"StatefulSet": stateful_set | {"metadata": {"labels": labels}}}, "replicaCount=3")
+    assert (bool(code), "First upgrade it to the chart and the image of 0.6.0" in text) == (is_refused, is_refused), (
+        text
+    )
 
 
 @pytest.mark.parametrize("phase", ["Pending", "Bound"])

@@ -244,7 +244,7 @@ def test_helm_render_contains_no_secrets_and_no_random_values() -> None:
     # `helm template` cannot see the cluster, so the chart may look up only these objects, which no pod depends on.
     assert templates.count("lookup ") == 1
     read = set(re.findall(r'"redan.installedObject" \(list \S+ "\S+" "(\w+)"', templates))
-    assert read == {"StatefulSet", "ConfigMap", "PersistentVolumeClaim"}
+    assert read == {"StatefulSet", "PersistentVolumeClaim"}
 
 
 def test_helm_secret_job_has_permission_only_to_create_secrets() -> None:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import io
 import json
 import re
-import socket
 import subprocess
 import urllib.request
 
@@ -13,7 +11,7 @@ import pytest
 import redis
 
 from helm.redan.files import add_shards, start
-from helm.redan.files.prepare import Release, second_shard_refusal, shards_refusal
+from helm.redan.files.prepare import shards_refusal
 from tests.helm.charts import CHART, RELEASE, manifests, one, pod_of, program, ran, tool
 from tests.helm.pods import PASSWORD, READY_SECONDS_MAX, PodSet, ctl, program_path, with_names
 from tests.helm.test_upgrade import hook_command, run_hook
@@ -56,10 +54,6 @@ def test_helm_services_and_network_policy_select_nodes_of_all_shards_but_no_jobs
     assert selected_by(policy["ingress"][0]["from"][0]["podSelector"]["matchLabels"]) == SETS
 
 
-def test_helm_services_of_unsharded_release_also_select_pods_created_by_older_chart_version():
-    assert all("redan/role" not in each["spec"]["selector"] for each in of_kind("Service").values())
-
-
 def test_helm_shard_names_fit_kubernetes_length_limit():
     names = of_kind("StatefulSet", "--set", f"shards=32,fullnameOverride={'n' * 60}")
     # A pod label consists of the name, a dash and a hash of ten characters.
@@ -91,19 +85,7 @@ def test_unsharded_helm_release_has_no_sharding_settings_except_role_label():
 
     objects = manifests("--set", "backup.enabled=true,snapshots.enabled=true,monitoring.podMonitor.enabled=true")
     found = {(each["kind"], text) for each in objects for text in texts(each) if re.search("shard|/role", text)}
-    assert found == {("StatefulSet", "redan/role")}
-
-
-def test_helm_hook_rejects_second_shard_while_a_pod_does_not_listen_on_redis_cluster_port(monkeypatch):
-    def connect(address, _timeout):
-        if address == ("keys-redan-1.peers", 6390):
-            raise ConnectionRefusedError
-        return io.BytesIO()
-
-    monkeypatch.setattr(socket, "create_connection", connect)
-    home = Release("keys-redan", "peers", 3)
-    assert second_shard_refusal(home, 3, 6390).startswith("keys-redan-1 does not answer")
-    assert second_shard_refusal(home, 1, 6390) == ""
+    assert found == {(kind, "redan/role") for kind in ("StatefulSet", "Service", "NetworkPolicy", "PodMonitor")}
 
 
 def test_grafana_dashboard_filters_by_shard_and_sums_keys_with_or_without_shards(tmp_path):

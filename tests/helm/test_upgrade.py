@@ -10,6 +10,7 @@ import yaml
 
 from helm.redan.files import prepare
 from helm.redan.files.prepare import Release, rollout_refusal, shrink_refusal
+from replication.feature_level import OLDEST_SERVING_LEVEL
 from tests.helm.charts import CHART, HELMS, RELEASE, manifests, one, ran, reusing_chart, tool
 from tests.helm.pods import PodSet, ctl, program_path
 from tests.released.releases import HERE, LATEST
@@ -196,6 +197,14 @@ def test_helm_install_hook_validates_settings_and_environment_variables() -> Non
     assert tried("settings.heartbeat_interval_ms=100") == (0, "")
     code, text = tried("settings.heartbeat_interval_ms=100", "REDAN_ELECTION_TIMEOUT_MS=150")
     assert (code, "less than twice heartbeat_interval_ms" in text) == (1, True), text
+
+
+def test_helm_hook_refuses_an_image_that_is_too_old_for_the_chart(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert prepare.IMAGE_LEVEL_MIN == OLDEST_SERVING_LEVEL
+    monkeypatch.setattr(prepare, "NEWEST_LEVEL", OLDEST_SERVING_LEVEL - 1)
+    monkeypatch.setattr("sys.argv", ["prepare", "--settings="])
+    with pytest.raises(SystemExit, match=r"Set image\.tag"):
+        prepare.main()
 
 
 def test_helm_hook_and_values_schema_agree_on_maximum_number_of_pods() -> None:

@@ -95,11 +95,9 @@ groups:
           description: No key of {{ $labels.job }} expires meanwhile. The process of the import may be gone.
           runbook: "#an-import-has-not-ended"
       - alert: RedanQuorumAtRisk
-        # Earlier versions lack redan_cluster_may_fail. For them, count the leader and its active peers, minus a majority.
         expr: >-
-          (max by (namespace, job, shard) (redan_cluster_may_fail)
-          or sum by (namespace, job, shard) (redan_raft_peer_active) - floor(max by (namespace, job, shard) (redan_raft_voters) / 2))
-          <= 0 and max by (namespace, job, shard) (redan_raft_voters) > 1
+          max by (namespace, job, shard) (redan_cluster_may_fail) <= 0
+          and max by (namespace, job, shard) (redan_raft_voters) > 1
         for: 5m
         labels: {severity: warning}
         annotations:

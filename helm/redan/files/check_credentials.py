@@ -22,23 +22,18 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-try:
-    import grpc
-    from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
+import grpc
+from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
 
-    from kvservice.cli.connection import Connection, connection_of
-    from kvservice.cluster.client import ClusterClient
-    from kvservice.cluster.peer_plane import cluster_secret
-    from kvservice.security.certificates import check_certificates, peer_tls
-    from kvservice.settings.config import Config
-    from kvservice.settings.sources import ConfigError, load_config
-    from redan.cluster.v1 import cluster_pb2
-    from replication.peer_channel import Dialer, PeerOptions
-    from replication.peer_servicer import SERVICE
-except ImportError as error:
-    # --reuse-values keeps the tag of an earlier image.
-    print(f"this image is older than the chart, so the credentials are not checked: {error}", file=sys.stderr)
-    sys.exit(0)
+from kvservice.cli.connection import Connection, connection_of
+from kvservice.cluster.client import ClusterClient
+from kvservice.cluster.peer_plane import cluster_secret
+from kvservice.security.certificates import check_certificates, peer_tls
+from kvservice.settings.config import Config
+from kvservice.settings.sources import ConfigError, load_config
+from redan.cluster.v1 import cluster_pb2
+from replication.peer_channel import Dialer, PeerOptions
+from replication.peer_servicer import SERVICE
 
 REFUSAL = Path("/run/check/refusal")
 PEER_PORT = 7401
@@ -97,7 +92,7 @@ async def peer_refusal(config: Config, host: str, pod_name: str) -> str:
         _, writer = await asyncio.wait_for(asyncio.open_connection(host.strip("[]"), PEER_PORT), ASK_SECONDS)
         writer.close()
     except OSError:
-        # The NetworkPolicy of an earlier chart admits only nodes.
+        # The pod is down, or a NetworkPolicy of the user's admits only nodes.
         print(f"the peer port of {host} cannot be reached, so it is not checked", file=sys.stderr)
         return ""
     via: Any = Via(f"{host}:{PEER_PORT}")

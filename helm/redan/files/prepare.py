@@ -1,10 +1,10 @@
 """Prepares the cluster for an upgrade or a rollback, or refuses it. Helm runs this before it changes any object.
 
 Guarantees: nothing is changed unless all of these hold; otherwise the exit code is 1, with the reason:
-    - this image accepts the new settings, and the nodes accept the new credentials;
+    - this image is recent enough for the chart and accepts the new settings, and the nodes accept the new credentials;
     - if pods go, a leader answers, and enough of the pods that stay are ready voters;
     - replacing the pods one at a time keeps a majority that exists now;
-    - for more shards, the cluster is prepared, and no pod is from a chart without shards;
+    - for more shards, the cluster is prepared;
     - for fewer shards, each that goes is retired, or its removal is confirmed.
     Then the shards that go are drained. In each that stays, the nodes of the pods that go are removed, one at a time,
     and every pod that stays or comes is made a member.
@@ -25,11 +25,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from replication.feature_level import NEWEST_LEVEL
+
 REFUSAL = Path("/run/check/refusal")  # written by check_credentials.py
 PEER_PORT = 7401
 PODS_MAX = 7
-CLUSTER_PORTS = {7400: 6390, 7443: 6391}  # by the gRPC port: without and with TLS
-CONNECT_SECONDS = 10
+IMAGE_LEVEL_MIN = 7  # a copy of OLDEST_SERVING_LEVEL, which the image of 0.6.0 lacks
 LINGER_SECONDS = 60  # cluster clients such as Lettuce send to a retired shard until they refresh their map
 DNS_SECONDS = 40  # cluster DNS usually keeps the old address of a pod for 30 s
 COMMAND_SECONDS_MAX = 120
@@ -216,22 +217,6 @@ def shards_refusal(states: dict[int, str] | None, before: int, after: int, confi
     return ""
 
 
-def second_shard_refusal(home: Release, replicas: int, port: int) -> str:
-    """Return why a prepared release with one shard must not get more; "" if it may.
-
-    The services then select by a label that pods of an earlier chart lack. Such pods have no cluster port either.
-    """
-    for pod in map(home.pod, range(replicas)):
-        try:
-            socket.create_connection((f"{pod}.{home.domain}", port), CONNECT_SECONDS).close()
-        except OSError as error:
-            return (
-                f"{pod} does not answer on the cluster port {port} ({error}): it is down, or from an earlier chart. "
-                "Upgrade with shards=1 first, and add shards when all pods have been replaced and are ready"
-            )
-    return ""
-
-
 def in_use(states: dict[int, str], first: int, end: int) -> list[int]:
     """Return the shards in a range of numbers that may own slots."""
     return [number for number in range(first, end) if states.get(number) in ("active", "leaving")]
@@ -305,6 +290,8 @@ def main() -> None:
     parser.add_argument("--remove-shards", default="", help="shards that may be drained, with commas")
     parser.add_argument("--linger", type=float, default=LINGER_SECONDS, help="seconds that drained shards stay")
     arguments, for_ctl = parser.parse_known_args()
+    if NEWEST_LEVEL < IMAGE_LEVEL_MIN:
+        sys.exit("the image is too old for this chart. Set image.tag to the chart's version, or clear it")
     if REFUSAL.exists():
         sys.exit(REFUSAL.read_text(encoding="utf-8"))
     check_settings(arguments.settings)
@@ -335,8 +322,6 @@ def main() -> None:
         states = shard_states(options) if leader else None
         confirmed = [int(number) for number in arguments.remove_shards.split(",") if number]
         if reason := shards_refusal(states, shards, arguments.shards, confirmed):
-            sys.exit(reason)
-        if shards == 1 and (reason := second_shard_refusal(home, replicas, CLUSTER_PORTS[arguments.port])):
             sys.exit(reason)
         if leaving := in_use(states or {}, arguments.shards, shards):
             drain(leaving, [*options[:1], *clusters[home].endpoints, *for_ctl])

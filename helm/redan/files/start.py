@@ -41,13 +41,12 @@ from typing import Any
 
 PEER_PORT = 7401
 GRPC_PORT = 7400
-CLUSTER_PORTS = {"RESP_ADDR": ("CLUSTER_ADDR", 6390), "RESP_TLS_ADDR": ("CLUSTER_TLS_ADDR", 6391)}
 PEER_CREDENTIALS = ("REDAN_CLUSTER_SECRET", "REDAN_CLUSTER_SECRET_FILE")
 ASK_SECONDS = 3
 ASK_SECONDS_MAX = 60  # with a resolver that does not answer
 EMPTY_SECONDS_MAX = 120  # how long an empty pod waits for a recovery: the value may be left over in a new release
 ASIDE = "before-recovery-"
-# A copy from persistence/volume.py, which the image of an earlier version lacks. Hidden names are the volume's too.
+# A copy from persistence/volume.py, which the image of 0.6.0 lacks. Hidden names are the volume's too.
 VOLUME_NAMES = {
     "lost+found",
     "~snapshot",
@@ -86,16 +85,6 @@ def shard_flags(name: str, shard: int, replicas: int, domain: str) -> list[str]:
     return ["--shard", str(shard), "--home", ",".join(addresses)]
 
 
-def cluster_addresses(environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables for the ports of cluster clients, which have the hosts of the plain Redis ports."""
-    return {
-        prefix + cluster: f"{environment[prefix + plain].rpartition(':')[0]}:{port}"
-        for prefix in ("REDAN_", "REDAN_ADVERTISE_")
-        for plain, (cluster, port) in CLUSTER_PORTS.items()
-        if prefix + plain in environment
-    }
-
-
 def secret_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the variables for a release without `clusterSecret`. A secret from `extraEnv` must stay required."""
     from kvservice.settings.config import Config
@@ -103,7 +92,7 @@ def secret_variables(environment: Mapping[str, str]) -> dict[str, str]:
     try:
         Config(cluster_secret_optional=True)
     except ValueError:
-        return {}  # The image of an earlier version refuses this setting without a secret, and does not need it.
+        return {}  # The image of 0.6.0 refuses this setting without a secret, and does not need it.
     return {} if any(map(environment.get, PEER_CREDENTIALS)) else {"REDAN_CLUSTER_SECRET_OPTIONAL": "yes"}
 
 
@@ -250,25 +239,16 @@ def main() -> None:
 
     # The node runs in this process, because a new program would begin without a handler for SIGTERM.
     from kvservice.__main__ import main as redan
-    from kvservice.settings.config import SETTINGS
 
-    # A release may keep the image of an earlier version, which has neither this setting nor recovery points.
-    is_current = "promote_learners" in SETTINGS
-    rows = None
-    if is_current:
-        rows = recover(arguments.replicas_file.with_name("recover"), name, directory, status_of)
+    rows = recover(arguments.replicas_file.with_name("recover"), name, directory, status_of)
     if rows is None and not has_log(directory):
         rows = ask("members", others, arguments.domain, arguments.grpc_port)
     members = None if rows is None else {row["name"] for row in rows}
     command = ["redan", "serve"]
     if cluster_of(directory)[1] != (name,):
         command += flags(name, replicas, arguments.domain, members)
-    if is_current:
-        command += ["--promote-learners", "yes"]
+    command += ["--promote-learners", "yes"]
     command += shard_flags(name, arguments.shard, replicas, arguments.domain)
-    # Not in the manifest, because an earlier version refuses variables that it does not know.
-    if "cluster_addr" in SETTINGS:
-        os.environ.update(cluster_addresses(os.environ))
     if arguments.cluster_secret_optional:
         os.environ.update(secret_variables(os.environ))
     say(" ".join(command))

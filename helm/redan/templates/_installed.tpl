@@ -11,6 +11,15 @@ or Secret may depend on them. */ -}}
 {{- include "redan.installedObject" (list . "apps/v1" "StatefulSet" (include "redan.setName" .)) -}}
 {{- end -}}
 
+{{- /* Fails the rendering if the installed release is too old. Its nodes would refuse the first new one, and its other
+pods might lose their settings and their place in the services meanwhile. */ -}}
+{{- define "redan.checkVersion" -}}
+{{- $version := dig "metadata" "labels" "app.kubernetes.io/version" "" (include "redan.installed" . | fromYaml) -}}
+{{- if regexMatch "^0\\.[1-4]\\." (toString $version) -}}
+{{- fail (printf "the installed release has version %s, which this chart cannot upgrade. First upgrade it to the chart and the image of 0.6.0, and wait until all pods have been replaced" $version) -}}
+{{- end -}}
+{{- end -}}
+
 {{- /* Fails the rendering if an upgrade would change the StatefulSet's volumeClaimTemplates. Kubernetes rejects such a
 change too, but only after Helm has run the hooks and changed other objects. */ -}}
 {{- define "redan.checkVolumes" -}}

@@ -13,15 +13,10 @@ copy is made with: set (omit $) "Shard" NUMBER. */ -}}
 {{- if gt (int .Values.shards) 1 }}yes{{ end -}}
 {{- end -}}
 
-{{- /* Selector for the nodes of all shards. With one shard it does not use the label redan/role, so that it also
-matches pods created by older chart versions, which lack that label. */ -}}
+{{- /* Selector for the nodes of all shards. */ -}}
 {{- define "redan.allNodes" -}}
-{{- if include "redan.isSharded" . -}}
 {{ omit (include "redan.selector" (list . "node") | fromYaml) "app.kubernetes.io/component" | toYaml }}
 redan/role: node
-{{- else -}}
-{{ include "redan.selector" (list . "node") }}
-{{- end -}}
 {{- end -}}
 
 {{- /* Returns .Values.removeShards, the shards whose removal the user has confirmed, separated by commas. Fails if the

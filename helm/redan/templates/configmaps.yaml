@@ -18,21 +18,3 @@ data:
   {{- end }}
   recover: {{ . | quote }}
   {{- end }}
-{{- /* Pods created by earlier chart versions read their settings from the "-settings" ConfigMap. If it is installed,
-render it again unchanged, so that Helm does not delete it before all those pods have been replaced. */}}
-{{- $name := printf "%s-settings" (include "redan.fullname" .) }}
-{{- $old := include "redan.installedObject" (list . "v1" "ConfigMap" $name) | fromYaml }}
-{{- $set := include "redan.installed" . | fromYaml }}
-{{- $isOld := dig "spec" "template" "metadata" "annotations" "checksum/settings" "" $set }}
-{{- $isUpdating := ne (dig "status" "currentRevision" "" $set) (dig "status" "updateRevision" "" $set) }}
-{{- if and (hasKey ($old.data | default dict) "start.py") (or $isOld $isUpdating) }}
----
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name | quote }}
-  namespace: {{ .Release.Namespace | quote }}
-  labels:
-    {{- include "redan.labels" (list . "node") | nindent 4 }}
-data: {{ toJson $old.data }}
-{{- end }}

@@ -32,7 +32,7 @@ spec:
       ports:
         - port: grpc-peer
     # Clients, and the jobs of this release.
-    {{- /* The cluster ports are given by number, because they have no name in the pods of earlier charts. */}}
+    {{- /* The cluster ports are given by number, because they have no name in the pods of the chart 0.6.0. */}}
     - ports:
         {{- if $plain }}
         - port: resp

@@ -5,6 +5,7 @@
 {{- end }}
 
 {{- define "redan.statefulSet" -}}
+{{- include "redan.checkVersion" . -}}
 {{- include "redan.checkVolumes" . -}}
 {{- $selector := include "redan.selector" (list . "node") -}}
 apiVersion: apps/v1
@@ -125,6 +126,8 @@ spec:
           value: /data
         - name: REDAN_RESP_ADDR
           value: "{{ $plainHost }}:6379"
+        - name: REDAN_CLUSTER_ADDR
+          value: "{{ $plainHost }}:6390"
         - name: REDAN_GRPC_ADDR
           value: "{{ $plainHost }}:7400"
         - name: REDAN_PEER_ADDR
@@ -133,6 +136,8 @@ spec:
           value: "{{ $plainHost }}:7402"
         - name: REDAN_ADVERTISE_RESP_ADDR
           value: $(REDAN_NAME).{{ $domain }}:6379
+        - name: REDAN_ADVERTISE_CLUSTER_ADDR
+          value: $(REDAN_NAME).{{ $domain }}:6390
         - name: REDAN_ADVERTISE_GRPC_ADDR
           value: $(REDAN_NAME).{{ $domain }}:7400
         - name: REDAN_ADVERTISE_PEER_ADDR
@@ -156,12 +161,16 @@ spec:
         {{- if $clientTls }}
         - name: REDAN_RESP_TLS_ADDR
           value: "[::]:6380"
+        - name: REDAN_CLUSTER_TLS_ADDR
+          value: "[::]:6391"
         - name: REDAN_GRPC_TLS_ADDR
           value: "[::]:7443"
         - name: REDAN_ADMIN_TLS_ADDR
           value: "[::]:7444"
         - name: REDAN_ADVERTISE_RESP_TLS_ADDR
           value: $(REDAN_NAME).{{ $domain }}:6380
+        - name: REDAN_ADVERTISE_CLUSTER_TLS_ADDR
+          value: $(REDAN_NAME).{{ $domain }}:6391
         - name: REDAN_ADVERTISE_GRPC_TLS_ADDR
           value: $(REDAN_NAME).{{ $domain }}:7443
         - name: REDAN_TLS_CERT
