@@ -23,7 +23,6 @@ from typing import Any, Final
 
 import hiredis
 
-from bench.lib.baseline import stemmer
 from bench.lib.interpreter import optimised_redan
 from bench.lib.report import REDIS_SERVER, SCRATCH
 from bench.lib.resp_client import encode
@@ -237,8 +236,6 @@ def _redis_command(servers: Servers) -> list[str]:
 def _redan_commands(checkout: Path, servers: Servers) -> Iterator[list[str]]:
     # Every checkout runs with this one's interpreter and packages, so that only its own code makes a difference.
     folders = checkout, checkout / "proto", checkout / "clients/python", sysconfig.get_path("purelib"), HERE
-    if "snowballstemmer==" in (checkout / "requirements.lock").read_text():
-        folders += (stemmer(),)
     start = f"import runpy, sys; sys.path += {[*map(str, folders)]}; runpy.run_module('kvservice', run_name='__main__')"
     peer_ports = [free_port() for _ in servers.ports]
     members = ",".join(f"n{number}={servers.host}:{port}" for number, port in enumerate(peer_ports))

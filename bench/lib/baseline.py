@@ -1,7 +1,6 @@
 """Earlier commits to compare with. The usual one is the latest release.
 
-Guarantees: a commit runs with the same interpreter and packages as this checkout, except for the stemmer of 0.4.0, and
-both have all compiled modules.
+Guarantees: a commit runs with the same interpreter and packages as this checkout, and both have all compiled modules.
 """
 
 from __future__ import annotations
@@ -14,7 +13,6 @@ from pathlib import Path
 from typing import Final
 
 from bench.lib.experiment import progress
-from bench.lib.on_demand import folder_on_demand
 from bench.lib.report import ROOT
 
 COMMIT: Final = "9250549"
@@ -36,28 +34,13 @@ def _checked(checkout: Path) -> Path:
     for folder in (ROOT, checkout):
         for check in ("require", "load"):
             subprocess.run([sys.executable, "compiled_modules.py", check], cwd=folder, check=True)
-    # Now, because the caller may later enter a network namespace.
-    _own_packages(checkout)
     return checkout
 
 
 def running_from(checkout: Path) -> list[str]:
     """Return the beginning of a command line that makes Python import Redan from a checkout."""
-    folders = [checkout, checkout / "proto", checkout / "clients" / "python", *_own_packages(checkout)]
+    folders = [checkout, checkout / "proto", checkout / "clients" / "python"]
     return ["env", f"--chdir={checkout}", f"PYTHONPATH={os.pathsep.join(map(str, folders))}"]
-
-
-def _own_packages(checkout: Path) -> list[Path]:
-    return [stemmer()] if '"snowballstemmer' in (checkout / "pyproject.toml").read_text() else []
-
-
-def stemmer() -> Path:
-    """Return a folder with the stemmer of 0.4.0, which would use this checkout's PyStemmer if it could import that."""
-    folder = folder_on_demand("snowballstemmer")
-    if not folder.exists():
-        raise RuntimeError("0.4.0 needs snowballstemmer, which pip could not install")
-    (folder / "Stemmer.py").write_text("raise ImportError\n")
-    return folder
 
 
 def _build(commit: str) -> Path:

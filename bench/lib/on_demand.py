@@ -17,7 +17,7 @@ from typing import Final
 from bench.lib.report import SCRATCH
 
 INSTALL_SECONDS_MAX: Final = 120.0
-PINNED: Final = {"rocksdict": "0.3.29", "snowballstemmer": "3.2.1"}
+PINNED: Final = {"rocksdict": "0.3.29"}
 
 
 def folder_on_demand(name: str) -> Path:

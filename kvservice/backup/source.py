@@ -20,7 +20,7 @@ from google.protobuf.message import Message
 from kvservice.backup.catalog import Snapshot
 from kvservice.backup.errors import BackupError, MixedEndpointsError, NodeError, NotKeptError
 from kvservice.cluster.client import explained, naming
-from kvservice.errors import NewerVersionNeeded, WrongCluster
+from kvservice.errors import WrongCluster
 from kvservice.settings.printable import printable
 from redan.backup.v1 import backup_pb2, backup_pb2_grpc
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
@@ -83,18 +83,9 @@ class Source:
         return int((await self._call(self._backup.BeginBackup, backup_pb2.BeginBackupRequest())).index)
 
     async def shards(self, *, with_slots: bool = False) -> backup_pb2.ReadShardsResponse:
-        """Return what the node knows of shards; nothing if its version has none."""
+        """Return what the node knows of shards."""
         request = backup_pb2.ReadShardsRequest(with_slots=with_slots)
-        await self._require_same_cluster()
-        with self._mapping_errors():
-            try:
-                response: backup_pb2.ReadShardsResponse = await self._backup.ReadShards(
-                    request, metadata=self._named, timeout=self._timeout_seconds
-                )
-            except grpc.aio.AioRpcError as error:
-                if error.code() is not grpc.StatusCode.UNIMPLEMENTED:
-                    raise
-                return backup_pb2.ReadShardsResponse()
+        response: backup_pb2.ReadShardsResponse = await self._call(self._backup.ReadShards, request)
         return response
 
     async def adopt(self, version: int, plan: bytes) -> None:
@@ -194,10 +185,6 @@ class Source:
                 raise NodeError(f"{self.endpoint}: {OTHER_CLUSTER}") from None
             if failure.reason == "NOT_KEPT":
                 raise NotKeptError(failure) from None
-            if failure.reason == NewerVersionNeeded.reason:
-                raise BackupError("some members run an older version; until they are upgraded, add --stale") from None
-            if error.code() is grpc.StatusCode.UNIMPLEMENTED and self.status.node:
-                raise NodeError(f"{self.endpoint}: this version has no backups; upgrade the node") from None
             raise (NodeError if error.code().name in _RETRYABLE else BackupError)(failure) from None
 
 

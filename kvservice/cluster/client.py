@@ -27,6 +27,7 @@ from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 from redan.repair.v1 import repair_pb2
 from redan.shard.v1 import shard_pb2
+from replication.feature_level import OLDEST_SERVING_LEVEL
 
 NOT_LEADER: Final = NotLeader.reason
 CLUSTER_ID: Final = "redan-cluster-id"
@@ -46,6 +47,14 @@ _METHODS: Final = {
     **repair_pb2.DESCRIPTOR.services_by_name["RepairService"].methods_by_name,
     **shard_pb2.DESCRIPTOR.services_by_name["ShardService"].methods_by_name,
 }
+ADVICE_FOR_OLD_CLUSTERS: Final = (
+    f"This version needs a cluster of feature level {OLDEST_SERVING_LEVEL} or higher: upgrade the nodes and remove "
+    "feature_level_max, or use the redan program of their release"
+)
+NO_SUCH_CALL: Final = (
+    "not the gRPC address of a node, or the node is too old: what answers there knows no such call. "
+    f"{ADVICE_FOR_OLD_CLUSTERS}"
+)
 
 
 class CallFailed(Exception):  # noqa: N818 - it says what happened
@@ -249,7 +258,7 @@ def explained(endpoint: str, error: Any) -> tuple[CallFailed, str]:
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         return CallFailed(f"{endpoint}: timed out"), ""
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-        return CallFailed(f"{endpoint}: not the gRPC address of a node: what answers there knows no such call"), ""
+        return CallFailed(f"{endpoint}: {NO_SUCH_CALL}"), ""
     if error.code() is grpc.StatusCode.UNAVAILABLE:
         if "Connection refused" in (error.details() or ""):
             return CallFailed(f"no node at {endpoint} (connection refused)"), ""

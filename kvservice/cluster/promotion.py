@@ -10,7 +10,7 @@ available than before. Through the joint configuration, one voter becomes three 
 A learner is not ready while its vote is due, so that a cluster whose nodes are all ready is as safe as it looks.
 
 Guarantees: a promoted learner had reported that it is neither in quarantine nor diverged. Only ordinary configuration
-entries are written, which every version can read.
+entries are written.
 Leaves to the caller: calling ``check`` once a second, and broadcasting the status.
 """
 
@@ -18,7 +18,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -29,9 +28,6 @@ from kvservice.dispatch.lag import Lag
 from kvservice.settings.config import Config
 from replication.core.membership import PROMOTE, Change
 from replication.node import Node
-
-PROMOTING_LEVEL: Final = 3
-"""A leader that supports this feature level promotes learners that ask. Earlier versions ignore the request."""
 
 
 class Vote(Enum):
@@ -59,15 +55,12 @@ class Promotion:
         node: Node,
         lag: Lag,
         containment: Containment,
-        announced_by: Callable[[str], int],
         now_s: Callable[[], float],
         vote: Vote,
     ) -> None:
-        # announced_by: the feature level that a peer last announced; 0 if unknown.
         self._node = node
         self._lag = lag
         self._containment = containment
-        self._announced_by = announced_by
         self._now_s = now_s
         self._vote = vote
         self._rounds: CatchUpRounds | None = None
@@ -80,15 +73,10 @@ class Promotion:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether this node expects a vote that it does not have yet. It is not ready until then.
-
-        It expects none from a leader of an earlier version. A rolling upgrade waits for each node to be ready, and
-        would never get as far as that leader.
-        """
-        leader = self._node.leader_id
-        if self._vote is Vote.UNWANTED or leader is None or not self._lacks_vote:
+        """Whether this node expects a vote that it does not have yet. It is not ready until then."""
+        if self._vote is Vote.UNWANTED or self._node.leader_id is None or not self._lacks_vote:
             return False
-        return not (self._has_served_alone or self._is_alone or 0 < self._announced_by(leader) < PROMOTING_LEVEL)
+        return not (self._has_served_alone or self._is_alone)
 
     @property
     def _lacks_vote(self) -> bool:

@@ -312,6 +312,6 @@ class Repair:
         if not self._containment.is_responsive(member):
             return "does not answer"
         if (status := self._containment.status_of(member)) is None:
-            return "runs a version without repairs"
+            return "has not reported its status yet"
         # A contained leader sends no snapshot, so waiting for this member could block all repairs for ever.
         return "has no data, and waits for the leader's" if status.is_empty else ""

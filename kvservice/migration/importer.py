@@ -1,8 +1,7 @@
 """`redan import`: the steps of an import from files or from a running server.
 
 Order: check the source → check or flush the cluster → load → print a summary. An import that replays commands has a
-record in the cluster meanwhile (state_machine/tables/imports). Below feature level 5 it moves the expiry times instead
-(commands/internal/held_deadlines).
+record in the cluster meanwhile (state_machine/tables/imports).
 Guarantees: nothing is flushed until the files, or the server's snapshot, have been read to their end. Commands are
 replayed only into an empty cluster, because one of them may be FLUSHALL. A failed import leaves its record only if it
 can be resumed, or if the cluster does not respond; the leader then ends that of an import of files. Keys that the
@@ -12,7 +11,7 @@ cluster evicts count as not imported. So do those that the source evicts, unless
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -28,7 +27,7 @@ from kvservice.migration.display import Display
 from kvservice.migration.errors import CannotResumeError, MigrationError
 from kvservice.migration.files import Files
 from kvservice.migration.following import Follower, following
-from kvservice.migration.loader import Loader, release_deadlines
+from kvservice.migration.loader import Loader
 from kvservice.migration.rdb_reader import Library, Refusal
 from kvservice.migration.record import Progress
 from kvservice.migration.scanner import Scanner
@@ -41,7 +40,6 @@ from kvservice.state_machine.shard_plan import HOME
 from kvservice.state_machine.tables.imports import SILENT_SECONDS_MAX
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
-from replication.feature_level import LEVEL_5, LEVEL_6
 
 NO_FOLLOWING: Final = (
     "a server can be followed only into one shard; stop its writers and pass --no-follow, or import before "
@@ -57,10 +55,6 @@ ENDED_BY_CLUSTER: Final = (
     f"the cluster ends an import of files that it has not heard from for {SILENT_SECONDS_MAX} s; unless another import "
     "has taken its place, repeat it with --flush"
 )
-NO_RECORD: Final = (
-    "warning: until every member is upgraded, the cluster accepts other clients' writes during the import, and a "
-    "killed import must start over"
-)
 NOTHING_LEFT: Final = "nothing is left: the cluster has every write of the source; point your clients at it"
 NO_MORE_WRITES: Final = "the source has no more writes"
 EVICTED_AT_SOURCE: Final = "the cluster may lack them too, which --allow-evictions accepts"
@@ -72,20 +66,13 @@ HOW_TO_END: Final = "`redan import --release-deadlines` ends it"
 class _Cluster(NamedTuple):
     """The cluster before the import."""
 
-    level: int
     layout: Layout | None
     """None unless it is prepared for shards."""
     running: pb.RunningImport | None
     """The record of an earlier import."""
 
     @property
-    def has_records(self) -> bool:
-        return self.level >= LEVEL_5
-
-    @property
     def obstacle_to_indexes(self) -> str:
-        if self.level < LEVEL_6:
-            return indexes.NOT_UPGRADED
         return "" if self.layout is None else indexes.HAS_SHARDS
 
 
@@ -230,24 +217,21 @@ class Importer:
         cluster = self._cluster(frees_memory=True)
         with ExitStack() as stack:
             targets = self._hold(cluster.layout, stack)
-            if cluster.has_records:
-                _end_records(targets)
+            _end_records(targets)
             for target in targets.values():
-                release_deadlines(target)
+                record.release_deadlines(target)
 
     def _cluster(self, *, frees_memory: bool) -> _Cluster:
         state = record.state_of(self.target)
-        level, has_shards, is_running = state.feature_level, state.has_shards, state.HasField("running")
-        # An empty batch reveals a missing permission, a full cluster or an outdated member before anything changes.
+        is_running = state.HasField("running")
+        # An empty batch reveals a missing permission or a full cluster before anything changes.
         if not is_running:
             try:
-                response = self.target.call("ImportKeys", pb.ImportKeysRequest())
-                level, has_shards = response.feature_level, response.has_shards
+                self.target.call("ImportKeys", pb.ImportKeysRequest())
             except RedanError as error:
                 if not (frees_memory and error.reason == "OUT_OF_MEMORY"):
                     raise
-                has_shards |= level < LEVEL_5  # it may have some
-        return _Cluster(level, self.read_layout() if has_shards else None, state.running if is_running else None)
+        return _Cluster(self.read_layout() if state.has_shards else None, state.running if is_running else None)
 
     def _check_cluster(self, *, replays: bool, follows: bool = False) -> _Cluster:
         """Return the state of the cluster, unless it cannot take the import."""
@@ -279,18 +263,14 @@ class Importer:
     def _loading(self, cluster: _Cluster, job: _Job) -> Iterator[Loader | ShardLoader]:
         """Prepare the cluster and yield the loader. Afterwards, end the import and fill in the results of ``job``."""
         started_s, layout = monotonic(), cluster.layout
-        importer = uuid4().hex if job.replays and cluster.has_records else ""
-        holds_deadlines = job.replays and not importer
+        importer = uuid4().hex if job.replays else ""
         incomplete = REPEAT_WITH_FLUSH if job.replays else "the import is incomplete; repeat it with --replace"
         with ExitStack() as hold:
             targets = self._hold(layout, hold)
             for target in targets.values() if importer and not job.address else ():
                 hold.enter_context(record.renewing(target, importer))
             evicted_before = self._prepare(cluster, job, targets, importer)
-            load = partial(
-                Loader, report=self.display.refusal, replaces=job.replaces, holds_deadlines=holds_deadlines,
-                importer=importer, level=cluster.level or _level_of(targets[HOME]),
-            )  # fmt: skip
+            load = partial(Loader, report=self.display.refusal, replaces=job.replaces, importer=importer)
             loaders = {number: load(target) for number, target in targets.items()}
             loader = ShardLoader(loaders, layout.plan.goal) if layout and layout.has_several else loaders[HOME]
             if job.progress.position and cluster.running is not None:
@@ -310,18 +290,9 @@ class Importer:
                     self._leave(targets, importer, job, error, can_resume=bool(loaders[HOME].recorded.position))
                 else:
                     self.display.say(incomplete)
-                if holds_deadlines:
-                    with suppress(RedanError):
-                        self._release(targets.values())
                 raise
-            if holds_deadlines:
-                self._release(targets.values())
             try:
                 hold.close()
-                # An unprepared cluster has no hold, and keys may have moved away with their expiry times still held.
-                later = self._cluster(frees_memory=True).layout if layout is None and holds_deadlines else None
-                if later is not None and later.has_several:
-                    raise MigrationError("shards were added during the import")
             except (RedanError, MigrationError):
                 self.display.say(incomplete)
                 raise
@@ -355,8 +326,6 @@ class Importer:
                 _end_records(targets)
             targets[HOME].execute("FLUSHALL")
             targets[HOME].execute("FUNCTION", "FLUSH")
-        if job.address and not importer:
-            self.display.say(NO_RECORD)
         if job.flushes:
             # A full cluster may have evicted its own keys until now.
             states = [record.state_of(target) for target in targets.values()]
@@ -391,20 +360,6 @@ class Importer:
         targets = {number: stack.enter_context(self.open_target(*nodes)) for number, nodes in layout.nodes.items()}
         stack.enter_context(holding(targets[HOME], layout.plan))
         return targets
-
-    def _release(self, targets: Iterable[Target]) -> None:
-        self.display.status("releasing deadlines")
-        try:
-            for target in targets:
-                release_deadlines(target)
-        except BaseException:
-            self.display.say("imported keys do not expire until you run `redan import --release-deadlines`")
-            raise
-
-
-def _level_of(target: Target) -> int:
-    """Return the feature level of an earlier version that was full when it was first asked."""
-    return int(target.call("ImportKeys", pb.ImportKeysRequest()).feature_level)
 
 
 def _end_records(targets: dict[int, Target], importer: str = "") -> None:

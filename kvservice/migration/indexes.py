@@ -19,7 +19,6 @@ from kvservice.migration.display import Display
 from kvservice.migration.index_info import creation_words
 from kvservice.migration.loader import Loader
 from kvservice.migration.rdb_reader import UNKNOWN_DETAILS, Part, Refusal
-from kvservice.migration.record import state_of
 from kvservice.migration.rewriting import INDEX_WRITES
 from kvservice.migration.shard_targets import ShardLoader
 from kvservice.migration.source import Pipeline, RefusedError, Source
@@ -27,9 +26,7 @@ from kvservice.migration.target import Target
 from kvservice.search.defaults import DEFAULT_DIALECT, SEARCH_DEFAULTS
 from kvservice.search.definitions import parse_definition
 from redan_client import errors
-from replication.feature_level import LEVEL_6
 
-NOT_UPGRADED: Final = "upgrade every member of the cluster, and import it again"
 HAS_SHARDS: Final = "a cluster with shards cannot have indexes"
 EXISTS: Final = "it exists already with another definition (--replace overwrites it)"
 SCANNED: Final = f"its definition is copied, but in a scan its {UNKNOWN_DETAILS}"
@@ -132,7 +129,7 @@ def index_differences(source: Source, target: Target) -> Iterator[Refusal]:
     try:
         if (wanted := _of_source(source)) is None:
             return
-        present = _of_cluster(target) if state_of(target).feature_level >= LEVEL_6 else {}
+        present = _of_cluster(target)
     except (RefusedError, errors.RedanError) as error:
         yield _refusal_for(error, "compared")
         return

@@ -4,7 +4,7 @@ Guarantees: each batch has a request id, so it is applied once even if it is ret
 are sent concurrently. Pieces and commands run in order. Commands run after all keys that precede them, and before
 all that follow. The cluster's record has a position only while it has exactly what was added before that ``reach``.
 Leaves to the caller: calling ``flush`` after the last part, and between two versions of one key. Beginning and ending
-the record (migration/record), or below feature level 5 calling ``release_deadlines`` if expiry times are held.
+the record (migration/record).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import cached_property
 from itertools import chain, groupby
 from operator import itemgetter
 from time import time_ns
@@ -23,20 +23,16 @@ from uuid import uuid4
 from kvservice import errors
 from kvservice.commands.generic.dump import payload_of
 from kvservice.commands.scripting.shebang import library_name
-from kvservice.keyspace.slots import SLOTS
 from kvservice.migration.command_reader import Write
 from kvservice.migration.rdb_reader import BATCH_BYTES, BATCH_KEYS, Keys, Library, Part, Piece, Refusal
 from kvservice.migration.record import Progress
 from kvservice.migration.rewriting import is_harmless, is_unchanged, rewritten
 from kvservice.migration.target import Target
 from kvservice.protocol.encoding import encode_commands
-from kvservice.rdb.file import FUNCTIONS, head_at, keys_in
+from kvservice.rdb.file import FUNCTIONS, keys_in
 from kvservice.rdb.strings import encoded_string
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
-from replication.feature_level import LEVEL_3, LEVEL_6
-
-__all__ = ["Loader", "Progress", "release_deadlines"]
 
 IN_FLIGHT_MAX: Final = 3
 """One batch is being applied, one is being written to disk, and one is on the network."""
@@ -50,30 +46,21 @@ NOWHERE: Final = Progress("", "")
 NEWER_WEIGHT, NEWER_BYTES_MIN = 4, 512
 """A node takes 30 µs for a small hash with deadlines, so such keys count as larger, to keep a batch at about 15 ms.
 So do documents, which it has to parse."""
-NOT_UPGRADED: Final = (
-    "its format is newer than Redis 7.2 (a stream, or a hash with field expiry); upgrade every member of the cluster "
-    "and import it again"
-)
 NO_RESULTS: Final = "they have run, but the reply that lists those that failed was lost; check with --verify"
-NO_DOCUMENTS: Final = "a JSON document; upgrade every member of the cluster and import it again"
 
 
 class Loader:
     """Loads the data of one import. Its methods raise RedanError if the cluster stops accepting data."""
 
     def __init__(
-        self, target: Target, report: Callable[[Refusal], None], *, level: int, replaces: bool, holds_deadlines: bool,
-        importer: str = "",
-    ) -> None:  # fmt: skip
+        self, target: Target, report: Callable[[Refusal], None], *, replaces: bool, importer: str = ""
+    ) -> None:
         # importer: the id in the cluster's record; empty if the import has no record.
-        self._is_upgraded = level >= LEVEL_3
-        self._takes_documents = level >= LEVEL_6
         self._target = target
         self._report = report
         self._replaces = replaces
-        self._holds_deadlines = holds_deadlines
         self._importer = importer
-        self._options: dict[str, Any] = {"replace": replaces, "hold_deadlines": holds_deadlines, "importer": importer}
+        self._options: dict[str, Any] = {"replace": replaces, "importer": importer}
         self._batch_commands = PACKED_COMMANDS if importer else BATCH_COMMANDS
         self._threads = ThreadPoolExecutor(IN_FLIGHT_MAX)
         self._in_flight: deque[tuple[Keys, Future[Any]]] = deque()
@@ -105,13 +92,6 @@ class Loader:
             return
         self._progress = NOWHERE
         match part:
-            case Keys(is_newer=True) if not self._is_upgraded:
-                self._refuse(Refusal(part.database, head_at(part.records, 0)[0][2], NOT_UPGRADED))
-            case Piece(is_newer=True) if not self._is_upgraded:
-                if part.is_first:
-                    self._refuse(Refusal(part.database, part.key, NOT_UPGRADED))
-            case Keys(is_document=True) if not self._takes_documents:
-                self._refuse(Refusal(part.database, head_at(part.records, 0)[0][2], NO_DOCUMENTS))
             case Keys(is_newer=True) | Keys(is_document=True):
                 self._add_keys(part._replace(expanded_bytes=max(NEWER_BYTES_MIN, NEWER_WEIGHT * part.expanded_bytes)))
             case Keys():
@@ -232,20 +212,15 @@ class Loader:
         self._progress = NOWHERE
         commands = [*map(ARGS_OF, writes)]
         self._write_bytes += sum(map(len, chain.from_iterable(commands)))
-        if self._importer and all(map(is_unchanged, commands)):
+        if all(map(is_unchanged, commands)):
             self._writes += writes
             return
-        rewrite = partial(
-            rewritten,
-            now_ms=time_ns() // 1_000_000,
-            is_upgraded=self._is_upgraded,
-            holds_deadlines=self._holds_deadlines,
-        )
+        now_ms = time_ns() // 1_000_000
         for write in writes:
-            if self._importer and is_unchanged(write.args):
+            if is_unchanged(write.args):
                 self._writes.append(write)
             else:
-                self._writes += [Write(write.database, each) for each in rewrite(write.args)]
+                self._writes += [Write(write.database, each) for each in rewritten(write.args, now_ms)]
 
     def _replay(self, writes: list[Write], progress: Progress) -> None:
         response = self._run(writes, progress)
@@ -268,8 +243,7 @@ class Loader:
                 request.commands.add(database=database, resp=encode_commands([*map(ARGS_OF, alike)]))
             response = self._target.call("ApplyCommands", request)
             self.recorded = progress
-        # Earlier versions do not count the failures.
-        return pb.ReplayResponse(refusals=response.refusals, failed=response.failed or len(response.refusals))
+        return pb.ReplayResponse(refusals=response.refusals, failed=response.failed)
 
     def _run(self, writes: list[Write], progress: Progress = NOWHERE, failed: int = 0) -> pb.ReplayResponse:
         """Run commands and return those that failed. A batch refused as a whole is split in half and retried.
@@ -306,11 +280,3 @@ def _reason_of(error: RedanError) -> str:
     if not (is_too_long or (isinstance(error, RequestError) and error.code == "INVALID_ARGUMENT")):
         raise error
     return str(error)
-
-
-def release_deadlines(target: Target) -> None:
-    """Restore the real expiry time of every held key and field. Raise RedanError."""
-    for database, keys in enumerate(target.key_counts()):
-        slot = 0
-        while keys and slot < SLOTS:
-            slot = target.call("ReleaseDeadlines", pb.ReleaseDeadlinesRequest(database=database, slot=slot)).next_slot

@@ -1,6 +1,6 @@
 """The importer's side of the cluster's record of a running import (state_machine/tables/imports), and of its memory.
 
-Guarantees: evictions are counted exactly from feature level 5 on. Below it, only those of the node that is asked are.
+Guarantees: ``state_of``, with which every import begins, refuses a cluster whose feature level is too low.
 """
 
 from __future__ import annotations
@@ -12,10 +12,13 @@ from time import sleep
 from typing import Final, NamedTuple
 from uuid import uuid4
 
+from kvservice.cluster.client import ADVICE_FOR_OLD_CLUSTERS
+from kvservice.keyspace.slots import SLOTS
+from kvservice.migration.errors import MigrationError
 from kvservice.migration.target import Target
 from redan.migration.v1 import migration_pb2 as pb
-from redan_client.errors import RedanError, RequestError
-from replication.feature_level import LEVEL_5
+from redan_client.errors import RedanError
+from replication.feature_level import OLDEST_SERVING_LEVEL
 
 EVICTION_POLL_SECONDS: Final = 0.3
 """The leader evicts ten times a second while it is above the limit."""
@@ -38,19 +41,14 @@ class Progress(NamedTuple):
 
 
 def state_of(target: Target) -> pb.GetImportResponse:
-    """Return the running import and the memory of one shard. Raise RedanError."""
-    state = pb.GetImportResponse()
-    try:
+    """Return the running import and the memory of one shard. Raise MigrationError, RedanError."""
+    state: pb.GetImportResponse = target.call("GetImport", pb.GetImportRequest())
+    if state.feature_level < OLDEST_SERVING_LEVEL:
+        # A node of 0.6.0 that is still loading answers with the level that it has replayed. A read waits for it.
+        target.key_counts()
         state = target.call("GetImport", pb.GetImportRequest())
-    except RedanError as error:
-        if error.code != "UNIMPLEMENTED":
-            raise
-    if state.feature_level < LEVEL_5:
-        with suppress(RequestError):  # the user may lack INFO
-            lines = target.execute("INFO").decode().splitlines()
-            fields = dict(line.split(":", 1) for line in lines if ":" in line)
-            state.evicted_keys, state.maxmemory_bytes = int(fields["evicted_keys"]), int(fields["maxmemory"])
-            state.used_bytes, state.evicts = int(fields["used_memory"]), fields["maxmemory_policy"] != "noeviction"
+    if state.feature_level < OLDEST_SERVING_LEVEL:
+        raise MigrationError(f"the cluster is at feature level {state.feature_level}. {ADVICE_FOR_OLD_CLUSTERS}")
     return state
 
 
@@ -86,6 +84,14 @@ def renewing(target: Target, importer: str) -> Iterator[None]:
 def end(target: Target, importer: str = "") -> None:
     """Remove the record of an importer, or of any. Raise RedanError."""
     target.call("EndImport", pb.EndImportRequest(importer=importer, request_id=uuid4().hex))
+
+
+def release_deadlines(target: Target) -> None:
+    """Restore the expiry times that an unfinished import without a record has left held. Raise RedanError."""
+    for database, keys in enumerate(target.key_counts()):
+        slot = 0
+        while keys and slot < SLOTS:
+            slot = target.call("ReleaseDeadlines", pb.ReleaseDeadlinesRequest(database=database, slot=slot)).next_slot
 
 
 def evicted_keys(targets: Iterable[Target]) -> int:

@@ -1,26 +1,23 @@
 """Rewrites commands from a Redis AOF or replication stream for replay on Redan.
 
-Every expiry time becomes absolute and, below feature level 5, held (commands/internal/held_deadlines). Redis propagates
-a command only if it changed something, so conditions on the old expiry time or value are dropped. Redis 6 replicates
-relative times, which count from their arrival here, as on its own replicas. A newer command becomes commands of Redis
-7.2 where those do the same, so that a cluster below feature level 3 takes it too.
+Every expiry time becomes absolute. Redis propagates a command only if it changed something, so conditions on the old
+expiry time or value are dropped. Redis 6 replicates relative times, which count from their arrival here, as on its own
+replicas.
 Guarantees: a malformed command is left unchanged, so the cluster refuses it with its usual error.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
 from kvservice.commands.generic.dump import FOOTER_BYTES, dumped, payload_of, restored, version_of
-from kvservice.commands.internal.held_deadlines import held, held_field, hold_fields
 from kvservice.commands.streams.producers import content_id
 from kvservice.errors import RequestError
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.rdb import expiring_hashes, hash_templates
 from kvservice.rdb.file import VALUES
 from kvservice.rdb.versions import own_type
-from kvservice.structures import ExpiringHash
 from kvservice.structures.expiring_hash import DEADLINE_MAX_MS
 
 Command = list[bytes]
@@ -36,79 +33,66 @@ COMPARISONS: Final = frozenset({b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"})
 """Options of SET in Valkey 8.1 and Redis 8.4, each with one argument."""
 
 
-class Times(NamedTuple):
-    """How expiry times are rewritten."""
-
-    now_ms: int
-    are_held: bool
-
-
 def is_unchanged(args: Command) -> bool:
-    """Return whether a command is known to need no rewriting, unless expiry times are held. Hot path."""
+    """Return whether a command is known to need no rewriting. Hot path."""
     name = args[0]
     if name == b"SET":
         return len(args) == 3 or (len(args) == 5 and args[3] == b"PXAT")
     return name not in _REWRITES or (name == b"PEXPIREAT" and len(args) == 3)
 
 
-def rewritten(args: Command, now_ms: int, *, is_upgraded: bool = True, holds_deadlines: bool = False) -> list[Command]:
-    """Return the commands to replay for one whose name is in upper case. ``is_upgraded``: feature level 3 or more."""
+def rewritten(args: Command, now_ms: int) -> list[Command]:
+    """Return the commands to replay for one whose name is in upper case."""
     rewrite = _REWRITES.get(args[0])
     try:
-        commands = [args] if rewrite is None else rewrite(args, Times(now_ms, holds_deadlines))
+        return [args] if rewrite is None else rewrite(args, now_ms)
     except (IndexError, ValueError, RequestError):
         return [args]
-    if not is_upgraded and commands and commands[0][:4:2] == [b"HSETEX", b"KEEPTTL"]:
-        # Redis 8 replicates HINCRBYFLOAT in this form, and no field has a deadline in such a cluster.
-        return [[b"HSET", args[1], *commands[0][5:]]]
-    return commands
 
 
-def _time_ms(word: bytes, time: bytes, times: Times) -> int:
+def _time_ms(word: bytes, time: bytes, now_ms: int) -> int:
     unit_ms, is_relative = TIMES[word]
-    return int(time) * unit_ms + times.now_ms * is_relative
+    return max(1, int(time) * unit_ms + now_ms * is_relative)
 
 
-def _expiry_time(word: bytes, time: bytes, times: Times) -> bytes:
-    time_ms = _time_ms(word, time, times)
-    return b"%d" % (held(time_ms) if times.are_held else max(1, time_ms))
+def _expiry_time(word: bytes, time: bytes, now_ms: int) -> bytes:
+    return b"%d" % _time_ms(word, time, now_ms)
 
 
-def _deadline(word: bytes, time: bytes, times: Times) -> bytes:
+def _deadline(word: bytes, time: bytes, now_ms: int) -> bytes:
     # Valkey accepts later deadlines than Redis and Redan.
-    time_ms = _time_ms(word, time, times)
-    return b"%d" % min(held_field(time_ms) if times.are_held else max(1, time_ms), DEADLINE_MAX_MS)
+    return b"%d" % min(_time_ms(word, time, now_ms), DEADLINE_MAX_MS)
 
 
 # -- keys and strings --------------------------------------------------------------------------------------------------
 
 
-def _expire(args: Command, times: Times) -> list[Command]:
-    return [[b"PEXPIREAT", args[1], _expiry_time(args[0], args[2], times)]]
+def _expire(args: Command, now_ms: int) -> list[Command]:
+    return [[b"PEXPIREAT", args[1], _expiry_time(args[0], args[2], now_ms)]]
 
 
-def _setex(args: Command, times: Times) -> list[Command]:
-    return [[b"SET", args[1], args[3], b"PXAT", _expiry_time(args[0], args[2], times)]]
+def _setex(args: Command, now_ms: int) -> list[Command]:
+    return [[b"SET", args[1], args[3], b"PXAT", _expiry_time(args[0], args[2], now_ms)]]
 
 
-def _set(args: Command, times: Times) -> list[Command]:
-    return [args[:3] + _set_options(args[3:], times)]
+def _set(args: Command, now_ms: int) -> list[Command]:
+    return [args[:3] + _set_options(args[3:], now_ms)]
 
 
-def _msetex(args: Command, times: Times) -> list[Command]:
+def _msetex(args: Command, now_ms: int) -> list[Command]:
     end = 2 + 2 * int(args[1])
     if not 2 < end <= len(args):
         raise ValueError
-    options = [word for word in _set_options(args[end:], times) if word not in (b"NX", b"XX")]
+    options = [word for word in _set_options(args[end:], now_ms) if word not in (b"NX", b"XX")]
     return [[b"SET", args[at], args[at + 1], *options] for at in range(2, end, 2)]
 
 
-def _set_options(words: list[bytes], times: Times) -> list[bytes]:
+def _set_options(words: list[bytes], now_ms: int) -> list[bytes]:
     kept: list[bytes] = []
     options = iter(words)
     for word in map(bytes.upper, options):
         if word in TIMES:
-            kept += (b"PXAT", _expiry_time(word, next(options, b""), times))
+            kept += (b"PXAT", _expiry_time(word, next(options, b""), now_ms))
         elif word in COMPARISONS:
             next(options, b"")
         elif word != b"GET":
@@ -116,7 +100,7 @@ def _set_options(words: list[bytes], times: Times) -> list[bytes]:
     return kept
 
 
-def _delete(args: Command, _times: Times) -> list[Command]:
+def _delete(args: Command, _now_ms: int) -> list[Command]:
     return [[b"DEL", args[1]]]
 
 
@@ -132,27 +116,23 @@ def _options_and_fields(args: Command, first: int, width: int) -> tuple[list[byt
     return [word.upper() for word in args[first:at] + args[end:]], args[at + 2 : end]
 
 
-def _hexpire(args: Command, times: Times) -> list[Command]:
+def _hexpire(args: Command, now_ms: int) -> list[Command]:
     condition, names = _options_and_fields(args, 3, 1)
     # Valkey and Redis 7.4 also name the fields that did not meet the condition. A single field has met it.
     if len(names) == 1:
         condition = []
-    deadline = _deadline(args[0], args[2], times)
+    deadline = _deadline(args[0], args[2], now_ms)
     return [[b"HPEXPIREAT", args[1], deadline, *condition, b"FIELDS", b"%d" % len(names), *names]]
 
 
-def _hsetex(args: Command, times: Times) -> list[Command]:
+def _hsetex(args: Command, now_ms: int) -> list[Command]:
     options, pairs = _options_and_fields(args, 2, 2)
     expiry = [word for word in options if word not in (b"NX", b"XX", b"FNX", b"FXX")]
     if not expiry:
         return [[b"HSET", args[1], *pairs]]
     if expiry[0] in TIMES:
-        expiry[:2] = b"PXAT", _deadline(expiry[0], expiry[1], times)
+        expiry[:2] = b"PXAT", _deadline(expiry[0], expiry[1], now_ms)
     return [[b"HSETEX", args[1], *expiry, b"FIELDS", b"%d" % (len(pairs) // 2), *pairs]]
-
-
-def _hgetdel(args: Command, _times: Times) -> list[Command]:
-    return [[b"HDEL", args[1], *_options_and_fields(args, 2, 1)[1]]]
 
 
 # -- streams -----------------------------------------------------------------------------------------------------------
@@ -192,12 +172,12 @@ class _StreamOptions:
         """The id and the fields of an XADD."""
 
 
-def _xtrim(args: Command, _times: Times) -> list[Command]:
+def _xtrim(args: Command, _now_ms: int) -> list[Command]:
     options = _StreamOptions(args)
     return [[*args[:2], *options.trimming, *options.policy, *options.rest]]
 
 
-def _xadd(args: Command, _times: Times) -> list[Command]:
+def _xadd(args: Command, _now_ms: int) -> list[Command]:
     options = _StreamOptions(args)
     if not options.idempotence:
         return [[*args[:2], *options.creation, *options.trimming, *options.policy, *options.rest]]
@@ -235,7 +215,7 @@ ALREADY_DONE: Final = (
 )  # fmt: skip
 
 
-def _index_write(args: Command, _times: Times) -> list[Command]:
+def _index_write(args: Command, _now_ms: int) -> list[Command]:
     name = INDEX_WRITES[args[0]]
     if name not in (b"FT.DROP", b"FT.DROPINDEX"):
         return [[name, *args[1:]]]
@@ -257,33 +237,26 @@ def is_harmless(name: bytes, reason: str, batch: Iterable[Command]) -> bool:
 # -- payloads ----------------------------------------------------------------------------------------------------------
 
 
-def _restore(args: Command, times: Times) -> list[Command]:
+def _restore(args: Command, now_ms: int) -> list[Command]:
     options = [word for word in args[4:] if word.upper() != b"ABSTTL"]
     word = b"PX" if options == args[4:] else b"PXAT"
-    expiry_time = _expiry_time(word, args[2], times) if int(args[2]) else b"0"
+    expiry_time = _expiry_time(word, args[2], now_ms) if int(args[2]) else b"0"
     # Redis 8.10 replicates HIMPORT as a RESTORE without a checksum.
     body, version = args[3][:-FOOTER_BYTES], version_of(args[3])
     rdb_type = own_type(body[0], version)
     if rdb_type in expiring_hashes.TYPES or rdb_type in hash_templates.IN_PAYLOADS:
-        payload = _with_our_fields(payload_of(body, version), times)
+        payload = dumped(restored(payload_of(body, version), _LIMITS), _LIMITS)
     else:
         # With its own version, the cluster's error names an unknown type.
         payload = payload_of(body, None if rdb_type in VALUES else version)
     return [[b"RESTORE", args[1], expiry_time, payload, b"ABSTTL", *options]]
 
 
-def _function(args: Command, _times: Times) -> list[Command]:
+def _function(args: Command, _now_ms: int) -> list[Command]:
     if args[1].upper() == b"LOAD" and len(args) == 3:
         # It has succeeded in Redis. Here the file of another primary may have brought the library already.
         return [[*args[:2], b"REPLACE", args[2]]]
     return [[*args[:2], _with_our_version(args[2]), *args[3:]] if args[1].upper() == b"RESTORE" else args]
-
-
-def _with_our_fields(payload: bytes, times: Times) -> bytes:
-    value = restored(payload, _LIMITS)
-    if times.are_held and isinstance(value, ExpiringHash):
-        hold_fields(value)
-    return dumped(value, _LIMITS)
 
 
 def _with_our_version(payload: bytes) -> bytes:
@@ -292,7 +265,7 @@ def _with_our_version(payload: bytes) -> bytes:
 
 
 _LIMITS: Final = EncodingLimits({})
-_REWRITES: Final[dict[bytes, Callable[[Command, Times], list[Command]]]] = {
+_REWRITES: Final[dict[bytes, Callable[[Command, int], list[Command]]]] = {
     **dict.fromkeys((b"EXPIRE", b"PEXPIRE", b"EXPIREAT", b"PEXPIREAT"), _expire),
     **dict.fromkeys((b"HEXPIRE", b"HPEXPIRE", b"HEXPIREAT", b"HPEXPIREAT"), _hexpire),
     **dict.fromkeys((b"SETEX", b"PSETEX"), _setex),
@@ -302,7 +275,6 @@ _REWRITES: Final[dict[bytes, Callable[[Command, Times], list[Command]]]] = {
     b"SET": _set,
     b"MSETEX": _msetex,
     b"HSETEX": _hsetex,
-    b"HGETDEL": _hgetdel,
     b"XADD": _xadd,
     b"XTRIM": _xtrim,
     b"FUNCTION": _function,

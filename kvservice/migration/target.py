@@ -58,7 +58,7 @@ class Target(PinnedClient):
                 return response
 
     def index_names(self) -> list[bytes]:
-        """Return the names of the indexes, from feature level 6 on. Raise RedanError."""
+        """Return the names of the indexes. Raise RedanError."""
         return [name.encode() if isinstance(name, str) else name for name in self.execute("FT._LIST")]
 
     def key_counts(self) -> list[int]:

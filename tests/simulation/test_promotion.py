@@ -40,7 +40,6 @@ class GrowingWorld(World):
                     process.node,
                     process.state.replica.lag,
                     process.loader.containment,
-                    lambda _: NEWEST_LEVEL,
                     process.scheduler.now,
                     Vote.WANTED,
                 )

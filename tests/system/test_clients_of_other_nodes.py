@@ -255,21 +255,3 @@ def test_client_pause_and_kill_user_stop_the_clients_of_a_follower_while_another
         admin.ask("ACL", "SETUSER", "app", "off")
         admin.answer("CLIENT", "KILL", "USER", "app")
         assert app.is_closed()
-
-
-def test_client_list_and_kill_skip_nodes_of_earlier_release(tmp_path):
-    cluster = ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS)
-    released_program("9c89d4b").is_run_by(cluster["n3"])
-    with cluster:
-        caller, new, old = (Connection(node) for node in cluster.running())
-        until(lambda: caller.lists(new), "the client of the new node to be listed")
-        assert not caller.lists(old)
-        assert caller.answer("CLIENT", "KILL", "ID", old.id) == 0
-        assert old.ask("CLIENT", "KILL", "ID", new.id) == 0
-        caller.answer("CLIENT", "KILL", "TYPE", "normal")
-        assert (new.is_closed(), old.is_closed()) == (True, False)
-        cluster.ctl("transfer", "n3")
-        caller.raw.send_packed_command([b"SUBSCRIBE a\r\nSUBSCRIBE b\r\n"])
-        assert [caller.raw.read_response()[2] for _ in "ab"] == [1, 2]
-        until(lambda: old.ask("PUBLISH", "b", "x") == 1, "the subscriber to be counted")
-        assert caller.raw.read_response() == [b"message", b"b", b"x"]

@@ -10,6 +10,7 @@ from tests.degraded.faults import Disk
 from tests.degraded.waiting_clients import Address, waiting_clients
 from tests.harness.cluster_processes import ClusterProcesses, store
 from tests.released.programs import released_program
+from tests.released.releases import LATEST
 
 pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root to delay syncs")]
 
@@ -29,8 +30,8 @@ def with_disks(tmp_path):
 def test_leader_with_hung_disk_transfers_leadership_in_mixed_version_cluster(tmp_path, old_nodes):
     cluster, disks = with_disks(tmp_path)
     for name in old_nodes:
-        released_program("9c89d4b").is_run_by(cluster[name])
-    # These are sent in pieces, but not to the earlier release.
+        released_program(LATEST).is_run_by(cluster[name])
+    # These are sent in pieces.
     values = {"before": os.urandom(1 << 20), "after": os.urandom(1 << 20)}
     with cluster:
         cluster.ctl("transfer", "n1")

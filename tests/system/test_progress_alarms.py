@@ -12,6 +12,7 @@ from tests.harness.process import NodeProcess, readyz
 from tests.harness.relays import RelayCluster
 from tests.harness.waiting import until
 from tests.released.programs import released_program
+from tests.released.releases import LATEST
 from tests.system.test_vitals import alarms_of, answer_when, asked, knows_all
 
 STEADY = "--election-timeout-ms", "1500"
@@ -52,7 +53,7 @@ def test_hung_disk_makes_node_unready_only_while_other_nodes_can_serve(tmp_path,
         wait_until_recovered(cluster)
 
 
-@pytest.mark.parametrize("leader_version", ["current", pytest.param("9c89d4b", marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("leader_version", ["current", pytest.param(LATEST, marks=pytest.mark.nightly)])
 def test_follower_that_receives_from_leader_but_cannot_send_to_it_is_not_ready(tmp_path, capsys, leader_version):
     cluster = RelayCluster(tmp_path, 3, *STEADY)
     if leader_version != "current":

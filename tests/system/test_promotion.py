@@ -98,18 +98,3 @@ def test_removed_node_rejoins_as_voter_with_old_data_only_after_being_added(tmp_
         cluster.ctl("add", "n3", node.peer_address)
         cluster.until(lambda: "n3" in voters(cluster) and not_ready(node) == [], "n3 to vote")
         assert node.client().get("meanwhile") == b"1"
-
-
-@pytest.mark.nightly
-def test_learner_is_promoted_automatically_only_once_leader_is_upgraded_from_old_release(tmp_path: Path) -> None:
-    cluster = ClusterProcesses(tmp_path, 2)
-    for node in cluster.nodes.values():
-        released_program("b11048f").is_run_by(node)
-    with cluster:
-        cluster.joining("n3").start()
-        assert voters(cluster) == {"n1", "n2"}
-        cluster["n1"].stop()
-        TODAY.is_run_by(cluster["n1"])
-        cluster["n1"].start()
-        cluster.ctl("transfer", "n1")
-        cluster.until(lambda: voters(cluster) == {"n1", "n2", "n3"}, "the promotion")

@@ -1,4 +1,4 @@
-"""The cluster status that real nodes report: under traffic, when members are killed, and with an older version."""
+"""The cluster status that real nodes report: under traffic, and when members are killed."""
 
 import json
 import shlex
@@ -18,7 +18,6 @@ from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.waiting import pauses
-from tests.released.programs import released_program
 
 
 def fetched(node, path):
@@ -187,26 +186,6 @@ def test_cluster_status_reports_member_down_lost_majority_and_recovery(tmp_path,
 
 
 @pytest.mark.nightly
-def test_cluster_status_shows_members_of_old_release_with_limited_details(tmp_path):
-    old = released_program("7aa5e95")
-    cluster = ClusterProcesses(tmp_path, 3)
-    node = cluster["n1"]
-    old.is_run_by(cluster["n2"])
-    old.is_run_by(cluster["n3"])
-    with cluster:
-        if cluster.leader().name != "n2":
-            cluster.ctl("transfer", "n2")
-        # This is long enough for an idle member to be reported as down if it sent nothing.
-        until = time.time() + 4
-        state = answer_when(node, "cluster", lambda state: state["time"] > until and state["state"] == "well")
-        assert [(one["up"], one["version"]) for one in state["members"][1:]] == [(True, None)] * 2
-        assert asked(node, "activity")["not_asked"] == ["n2", "n3"]
-        assert cluster.ctl("status", at=cluster["n2"])["verdict"]["may_fail"] == 1
-        cluster["n3"].kill()
-        answer_when(node, "cluster", lambda state: state["headline"] == "Serving without n3")
-
-
-@pytest.mark.nightly
 def test_a_process_that_is_far_larger_than_its_data_raises_an_alarm(tmp_path):
     with NodeProcess(tmp_path, "--name", "n1") as node:
         with ExitStack() as connections:
@@ -229,9 +208,9 @@ def test_maxmemory_that_does_not_fit_the_memory_limit_raises_an_alarm_until_it_i
 
 
 @pytest.mark.nightly
-def test_password_on_only_some_members_raises_an_alarm_that_ignores_members_of_an_old_release(tmp_path):
-    cluster = ClusterProcesses(tmp_path, 3)
-    released_program("510fe46").is_run_by(cluster["n3"])
+def test_password_on_only_some_members_raises_an_alarm(tmp_path):
+    # From level 8 on, the password belongs to the cluster.
+    cluster = ClusterProcesses(tmp_path, 2, "--feature-level-max", "7")
 
     def restart_first(**environment):
         cluster["n1"].kill()

@@ -21,7 +21,7 @@ from persistence.data_dir import DataDir
 from persistence.disk import RealDisk
 from replication.core.membership import Configuration
 from replication.errors import NotLeading
-from replication.feature_level import LEVEL_6, LEVEL_7, LEVEL_8
+from replication.feature_level import LEVEL_7, LEVEL_8
 from tests.kvservice.fake_node import FakeNode
 
 OLD = {"maxmemory-policy": "allkeys-lru"}
@@ -112,11 +112,11 @@ def test_changed_setting_applies_before_its_entry_and_is_submitted_until_the_clu
 
 def test_changed_setting_waits_for_its_feature_level_and_delays_no_other(directory: DataDir) -> None:
     starting(directory, {})
-    node = starting(directory, {}, level=LEVEL_6, search_default_dialect=2, lfu_log_factor=3)
-    assert stored_by(node) == {"lfu-log-factor": "3"}
-    node.machine.tables.of(FeatureLevel).raise_to(LEVEL_7)
+    node = starting(directory, {"timeout": "5"}, timeout=6, lfu_log_factor=3)
+    assert stored_by(node) == {"lfu-log-factor": "3", "timeout": "5"}
+    node.machine.tables.of(FeatureLevel).raise_to(LEVEL_8)
     node.fire_timers()
-    assert stored_by(node) == {"lfu-log-factor": "3", "search-default-dialect": "2"}
+    assert stored_by(node) == {"lfu-log-factor": "3", "timeout": "6"}
 
 
 def test_changed_setting_that_may_differ_between_nodes_only_replaces_a_stored_value(directory: DataDir) -> None:

@@ -37,10 +37,10 @@ def nothing(*_arguments):
 class Member(LoneParts):
     """n1, which follows n2 and has a log of ``entries``; its peers are what a test says they are."""
 
-    def __init__(self, size=3, disk=None, entries=0, level=3):
+    def __init__(self, size=3, disk=None, entries=0):
         self.disk = disk or SimulatedDisk()
         super().__init__(CONFIG, nothing, nothing)
-        self.machine.tables.of(FeatureLevel).raise_to(level)
+        self.machine.tables.of(FeatureLevel).raise_to(7)
         self.raft = lone_raft.node(size=size, terms=[1] * entries)
         self.raft.leader = "n2"
         storage = SimpleNamespace(bytes_from=lambda index: 0)
@@ -172,10 +172,6 @@ def test_diverged_node_does_not_repair_itself_if_it_handled_write_since_it_last_
         assert not member.second(n2=1, n3=1).second(n2=1, n3=1).begins_repair
         assert "answered writes" in member.repair.obstacle()
         assert not member.restarted().second(n2=1, n3=1).begins_repair
-
-
-def test_diverged_node_does_not_repair_itself_in_cluster_with_older_nodes():
-    assert not Member(level=2).second(n2=1, n3=1).begins_repair
 
 
 @pytest.mark.parametrize("last", [{}, {"n5": 2}, {"n5": SAME}, {"n5": (1, Status(is_repairing=True))}])

@@ -14,7 +14,6 @@ from persistence.data_dir import DataDir
 from persistence.disk import RealDisk
 from replication.core.membership import PROMOTE, Change, Configuration
 from replication.core.progress import Progress
-from replication.feature_level import NEWEST_LEVEL
 
 LEARNER = Configuration(("n1",), learners=("n2",))
 TWO_LEARNERS = Configuration(("n1",), learners=("n2", "n3"))
@@ -75,7 +74,7 @@ class Member:
             change=lambda changes, _done: self.changes.append(changes),
         )
         containment = SimpleNamespace(name=name, status=Status(), status_of=statuses.get, applied_by=self.applied.get)
-        self.promotion = Promotion(self.node, None, containment, lambda _peer: NEWEST_LEVEL, lambda: 0, Vote.WANTED)
+        self.promotion = Promotion(self.node, None, containment, lambda: 0, Vote.WANTED)
 
 
 @pytest.fixture(autouse=True)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from base64 import urlsafe_b64decode
 from collections.abc import AsyncIterator
 
 import pytest
@@ -12,7 +11,6 @@ from kvservice.grpc import kv
 from kvservice.grpc.scan import PAGE_BYTES, Page, ScanQuery
 from kvservice.grpc.session import ApiSession
 from redan.kv.v1 import kv_pb2
-from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.harness.async_waiting import until
 from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
 
@@ -196,15 +194,3 @@ async def test_grpc_scan_returns_only_keys_of_requested_database(node: Node) -> 
     [page] = await pages(client, database=3, with_values=True)
     assert [(entry.key, entry.value) for entry in page.entries] == [(b"k", b"three")]
     assert not (await pages(client))[0].entries
-
-
-async def test_grpc_scan_keeps_using_old_page_token_format_until_all_nodes_are_upgraded(node: Node) -> None:
-    running, client = node
-    await store(client, KEYS)
-    running.machine.reported_level = OLDEST_LEVEL
-    old = (await client.kv.Scan(kv_pb2.ScanRequest(page_size=10))).next_page_token
-    running.machine.reported_level = NEWEST_LEVEL
-    new = (await client.kv.Scan(kv_pb2.ScanRequest(page_size=10))).next_page_token
-    assert [urlsafe_b64decode(token + "==")[0] for token in (old, new)] == [1, 2]
-    pages = [await client.kv.Scan(kv_pb2.ScanRequest(page_token=token)) for token in (old, new)]
-    assert pages[0].entries == pages[1].entries

@@ -17,7 +17,6 @@ from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.request_ids import prefix_for
 from redan.kv.v1 import kv_pb2
-from replication.feature_level import LEVEL_4, LEVEL_5
 from tests.harness.async_waiting import until
 from tests.kvservice.grpc.every_call import METHODS, RIGHT
 from tests.kvservice.grpc.local_node import failure_of, serving
@@ -108,13 +107,12 @@ async def test_owner_cannot_inspect_or_revoke_own_lease_if_it_holds_a_key_the_ow
         assert result == (DENIED if name in ("LeaseGet", "LeaseRevoke") else "OK"), name
 
 
-async def test_lease_granted_before_upgrade_is_protected_by_permissions_on_its_keys(users):
-    users.node.machine.reported_level = LEVEL_4
+async def test_stored_lease_without_owner_is_protected_by_permissions_on_its_keys(users, monkeypatch):
+    grant = LeaseTable.grant
+    monkeypatch.setattr(LeaseTable, "grant", lambda table, ttl_ms, stamp_ms, _owner: grant(table, ttl_ms, stamp_ms))
     lease = await users.grant("ann", b"ann:k")
-    for level in (LEVEL_4, LEVEL_5):
-        users.node.machine.reported_level = level
-        assert await users.call("bob", "Set", key=b"bob:k", lease_id=lease) == DENIED
-        assert await users.call("ann", "LeaseKeepAlive", lease_id=lease) == "OK"
+    assert await users.call("bob", "Set", key=b"bob:k", lease_id=lease) == DENIED
+    assert await users.call("ann", "LeaseKeepAlive", lease_id=lease) == "OK"
 
 
 @pytest.mark.parametrize(
@@ -147,13 +145,11 @@ async def test_idempotency_keys_are_separate_for_each_user_in_every_grpc_method(
     assert (await users.client.execute(b"GET", b"both:n")).bulk == b"2"
 
 
-@pytest.mark.parametrize("levels", [(LEVEL_4, LEVEL_5), (LEVEL_5, LEVEL_4)], ids=["upgrade", "lagging node"])
-async def test_request_retried_across_upgrade_is_applied_once(users, levels):
+async def test_retry_of_request_that_an_old_release_stored_without_its_user_is_applied_once(users, monkeypatch):
     kv, results, pops = users.client.kv, [], []
     script = kv_pb2.ExecuteRequest(args=[b"EVAL", b"return redis.call('INCR', 'n')", b"0"], request_id="script")
-    for level in levels:
-        users.node.machine.reported_level = level
-        assert users.node.machine.level == level
+    for prefix in (b"", prefix_for(b"default")):
+        monkeypatch.setattr("kvservice.grpc.session.owner_prefix", lambda *_, prefix=prefix: prefix)
         lease = await kv.LeaseGrant(request_of("LeaseGrant", request_id="grant"))
         counter = await kv.Increment(request_of("Increment", request_id="increment"))
         results.append((lease.lease_id, counter.value, (await kv.Execute(script)).value))

@@ -5,12 +5,10 @@ import pytest
 from kvservice.health.report import Report
 from kvservice.health.reporter import admin_address_of
 from kvservice.settings.values import HostPort
-from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.cluster_processes import ClusterProcesses, store
 from tests.harness.waiting import until
 from tests.kvservice.health.test_alarms import cut, facts
 from tests.kvservice.http.api.calling import http_of, url_of
-from tests.kvservice.http.api.locking import locker_of
-from tests.released.programs import released_program
 
 
 @pytest.mark.parametrize(
@@ -39,24 +37,31 @@ def test_web_console_served_over_tls_never_links_to_plain_http_console_of_anothe
 
 def test_member_is_reported_unreachable_if_it_is_silent_or_the_link_to_it_is_broken():
     seen = facts(4, gone="n4", n1=Report(hears=["n2", "n3"]), n2=Report(hears=["n1", "n3"]), **cut("n2 n3"))
-    assert [seen.unreachable_from(member) for member in seen.members] == [["n4"], ["n3", "n4"], None, None]
+    assert [seen.unreachable_from(member) for member in seen.members] == [
+        ["n4"],
+        ["n3", "n4"],
+        ["n1", "n2", "n4"],
+        None,
+    ]
 
 
 @pytest.mark.slow
-def test_cluster_status_has_null_for_fields_that_older_member_does_not_report(tmp_path):
+def test_cluster_status_has_links_console_and_memory_of_each_member(tmp_path):
     cluster = ClusterProcesses(tmp_path, 2, "--leader-wait-ms", "20000")
-    released_program("9c89d4b").is_run_by(cluster["n2"])
-    with cluster, http_of(cluster["n1"]) as http, locker_of(cluster["n1"]) as locker:
-        cluster.until(locker.lease, "the feature level of leases")
-        locker.lock(b"report", locker.lease(b"worker"))
-        assert http.get("/v1/leases").json()["leases"][-1]["locks"][0]["name"] == "report"
+    with cluster, http_of(cluster["n1"]) as http:
+        store(cluster["n1"].client(), "key", "value")
 
         def reported():
             members = http.get("/v1/members").json()["members"]
             # A node's first report can precede the thread that reads its resident memory.
-            return all(member["memory_bytes"] for member in members) and members[0]["resident_bytes"] and members
+            return (
+                all(
+                    member["memory_bytes"] and member["resident_bytes"] and not member["unreachable"]
+                    for member in members
+                )
+                and members
+            )
 
-        new, old = until(reported, "both members to report their data")
-        assert (new["unreachable"], new["console_url"]) == ([], f"{url_of(cluster['n1'])}/")
-        assert new["resident_bytes"] > new["memory_bytes"]
-        assert (old["unreachable"], old["console_url"], old["resident_bytes"]) == (None, None, None)
+        for member in until(reported, "both members to report their data"):
+            assert (member["unreachable"], member["console_url"]) == ([], f"{url_of(cluster[member['name']])}/")
+            assert member["resident_bytes"] > member["memory_bytes"]

@@ -16,9 +16,6 @@ from kvservice.settings.config import Config
         ({"election_timeout_ms": 3334}, ["set cut_off_after_ms"]),
         ({"election_timeout_ms": 3334, "leader_wait_ms": 6000}, []),
         ({"election_timeout_ms": 60_000, "cut_off_after_ms": 0}, []),
-        ({"election_timeout_ms": 4849, "cut_off_after_ms": 0, "feature_level_max": 5}, []),
-        ({"election_timeout_ms": 4850, "cut_off_after_ms": 0, "feature_level_max": 5}, ["lower election_timeout_ms"]),
-        ({"election_timeout_ms": 4850, "cut_off_after_ms": 0, "feature_level_max": 6}, []),
     ],
 )
 def test_timeouts_that_weaken_a_guarantee_cause_only_a_warning(settings, advice):

@@ -31,7 +31,7 @@ WRITE_IN_SCRIPT = "redis.call('GET', KEYS[1]) return redis.call('INCR', KEYS[1])
 
 
 def replay(target: Target, importer: str, *commands: str | list[str]) -> None:
-    with closing(Loader(target, print, level=5, replaces=True, holds_deadlines=False, importer=importer)) as loader:
+    with closing(Loader(target, print, replaces=True, importer=importer)) as loader:
         split = [each.split() if isinstance(each, str) else each for each in commands]
         loader.add([Write(0, [word.encode() for word in words]) for words in split])
         loader.reach(Progress("source", "1"))

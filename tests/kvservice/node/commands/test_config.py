@@ -6,14 +6,11 @@ import pytest
 
 from kvservice.errors import NoLeader
 from kvservice.keyspace.encoding_limits import THRESHOLDS
-from kvservice.node.commands.config import OF_THE_CLUSTER
-from kvservice.node.components import MemberView
 from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING, WHY
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.search.defaults import SEARCH_DEFAULTS
 from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.redis_names import REDIS_SETTINGS
-from replication.feature_level import OLDEST_LEVEL
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of, parts_of
 from tests.harness.server_plane import Caller, FakeThisNode
@@ -120,35 +117,10 @@ def test_config_set_rejects_min_replicas_to_write_with_explanation() -> None:
     assert WHY["min-replicas-to-write"] in Caller().text("CONFIG SET min-replicas-to-write 1")
 
 
-def test_config_set_rejects_zero_lua_time_limit_while_a_member_is_not_upgraded() -> None:
+def test_config_set_accepts_zero_lua_time_limit() -> None:
     caller = Caller()
     assert caller.text("CONFIG SET lua-time-limit 0") == "OK"
     assert caller.map("CONFIG GET lua-time-limit") == {b"lua-time-limit": b"0"}
-    caller.node.machine.level = 2
-    assert "newer version" in caller.text("CONFIG SET lua-time-limit 0")
-
-
-def test_config_set_rejects_keyspace_events_while_a_member_is_not_upgraded() -> None:
-    caller = Caller()
-    assert caller.text("CONFIG SET notify-keyspace-events KEA") == "OK"
-    caller.node.machine.level = OLDEST_LEVEL
-    assert "newer version" in caller.text("CONFIG SET notify-keyspace-events KEA")
-    assert caller.text('CONFIG SET notify-keyspace-events ""') == "OK"
-
-
-@pytest.mark.parametrize(("name", "value"), [("maxmemory", "2mb"), ("maxmemory-policy", "allkeys-lru")])
-def test_config_set_rejects_maxmemory_change_while_a_member_is_not_upgraded(name: str, value: str) -> None:
-    caller = Caller(FakeThisNode(Config(maxmemory=0)))
-    caller.node.machine.level = OLDEST_LEVEL
-    caller.node.group.all_members.append(MemberView("n2", True, "127.0.0.1:6380", "127.0.0.1:7501"))
-    before = caller.map(f"CONFIG GET {name}")[name.encode()]
-    assert isinstance(before, bytes)
-    text = caller.text(f"CONFIG SET timeout 7 {name.upper()} {value}")
-    assert text == f"-ERR CONFIG SET failed (possibly related to argument '{name}') - {OF_THE_CLUSTER}"
-    assert (caller.node.config.timeout, caller.node.changed) == (0, [])
-    assert caller.text(f"CONFIG SET {name} nonsense").endswith(("following: " + POLICIES, "a memory value"))
-    assert caller.text(f"CONFIG SET {name} {before.decode()}") == "OK"
-    assert caller.text("CONFIG SET maxmemory-samples 7") == "OK"
 
 
 def test_no_config_setting_is_defined_twice() -> None:
