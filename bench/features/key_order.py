@@ -18,12 +18,10 @@ from typing import Any, Final
 
 from bench.lib.experiment import Cell, Table, print_and_save
 from kvservice.keyspace.database import Clock, Database
-from persistence.compiled import load
+from kvservice.state_machine import fast_path
 
 GROUP: Final = 500
 SLICE_KEYS: Final = 200
-
-plain: Final = load("kvservice.state_machine.fast_path")
 
 
 def microseconds(act: Callable[[list[Any]], object], items: list[Any]) -> float:
@@ -46,12 +44,6 @@ def slices(db: Database) -> Iterator[float]:
         yield thread_time() - started
 
 
-def set_each(db: Database, commands: list[list[bytes]]) -> None:
-    """Run SET commands without the compiled module."""
-    for _name, key, text in commands:
-        db.set(key, text)
-
-
 def main() -> None:
     """Measure and print a table."""
     parser = argparse.ArgumentParser(prog="python -m bench.features.key_order", description=__doc__)
@@ -59,8 +51,8 @@ def main() -> None:
     count, rng = parser.parse_args().keys, Random(1)
     keys, new = ([b"user:%016x" % rng.getrandbits(60) for _ in range(each)] for each in (count, count // 10))
     db = Database(0, Clock())
-    set_all = partial(set_each if plain is None else plain.set_all, db)
-    delete_all = db.delete_all if plain is None else lambda names: plain.delete_all(db, names)
+    set_all = partial(fast_path.set_all, db)
+    delete_all = partial(fast_path.delete_all, db)
     set_all([[b"SET", key, b"v"] for key in keys])
 
     def changes() -> list[Cell]:

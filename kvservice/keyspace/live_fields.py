@@ -15,7 +15,7 @@ from typing import cast
 
 from kvservice.keyspace.database import Clock, TimestampNeeded
 from kvservice.structures import ExpiringHash, Hash
-from kvservice.structures.runs import ALL
+from kvservice.structures.id_map import ALL
 
 
 class LiveFields:

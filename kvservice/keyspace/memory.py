@@ -14,18 +14,18 @@ not counted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence, Sized
+from collections.abc import Sequence, Sized
 from functools import partial
 from operator import is_
 from sys import getsizeof
 from typing import Any, Final
 
 from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Database
+from kvservice.keyspace.database_compiled import slots_in_use
 from kvservice.keyspace.large_slots import BYTES_PER_KEY
 from kvservice.keyspace.slots import SLOT_RANGES, SLOTS, SLOTS_PER_RANGE
 from kvservice.keyspace.values import EXPIRY_BYTES
 from kvservice.structures.sorted_keys import BYTES_PER_KEY as BYTES_IN_ORDER
-from persistence.compiled import load
 
 LIST_BYTES: Final = getsizeof(NO_VALUES)
 
@@ -109,18 +109,6 @@ class MemoryMeter:
             elif is_due and sizes[slot_range] > SLACK_BYTES:
                 sizes[slot_range] -= halve_doubled(db, slot_range)
             self._all_dict_bytes += sizes[slot_range] - before
-
-
-def _slots_in_use(tables: list[Any], slot_range: int, unused: object) -> list[int]:
-    """Return the slots of a range that have a table of their own, of values or of expiry times."""
-    first = slot_range * SLOTS_PER_RANGE
-    return [slot for slot in range(first, first + SLOTS_PER_RANGE) if tables[slot] is not unused]
-
-
-_compiled: Final = load("kvservice.keyspace.database_compiled")
-slots_in_use: Final[Callable[[list[Any], int, object], list[int]]] = (
-    _slots_in_use if _compiled is None else _compiled.slots_in_use
-)
 
 
 def large_slot_bytes(db: Database) -> int:

@@ -18,7 +18,7 @@ from typing import Final, TypeAlias, overload
 import msgspec
 
 from kvservice.keyspace.pausing import paced
-from kvservice.structures.selected import SharedList
+from kvservice.structures.packed import SharedList
 
 PAGE_BYTES: Final = 8 * 1024
 PAGED_FROM: Final = 256 * 1024

@@ -19,8 +19,8 @@ from typing import Any, Final
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.values import compact
-from kvservice.rdb import expiring_hashes, hash_templates
-from kvservice.rdb.listpack import NO_LIMIT, intset_of, listpack_from, listpack_of
+from kvservice.rdb import compiled, expiring_hashes, hash_templates
+from kvservice.rdb.listpack import NO_LIMIT, intset_of, listpack_of
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.streams import stream_of, stream_pieces
 from kvservice.rdb.strings import (
@@ -47,7 +47,6 @@ from kvservice.rdb.values import (
 )
 from kvservice.structures import Collection, ExpiringHash, Hash, List, Set, SortedSet, Stream
 from kvservice.structures.paging import pages_of
-from persistence.compiled import load
 from replication.feature_level import NEWEST_LEVEL
 
 SMALL, LARGE = 0, 1
@@ -65,8 +64,6 @@ LIST_PIECE: Final = 4000
 """Elements per piece of a list: as many small elements as fit into a node."""
 
 CLASSES: Final[dict[bytes, type[Collection]]] = {b"list": List, b"set": Set, b"hash": Hash, b"zset": SortedSet}
-
-_compiled: Final[Any] = load("kvservice.rdb.compiled")
 
 
 # -- writing -----------------------------------------------------------------------------------------------------------
@@ -130,7 +127,7 @@ def _list(value: List, node_size: int) -> Iterator[bytes]:
         left -= len(page)
         at = 0
         while at < len(texts):
-            node, end = listpack_from(texts, at, *limits)
+            node, end = compiled.listpack_from(texts, at, *limits)
             if end == len(texts) and left:
                 break  # more may fit in
             nodes.append(bytes((PACKED_NODE,)) + encoded_bytes(node))
@@ -157,17 +154,15 @@ def collection_of(body: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL
         return stream_of(body, level)
     if body[:1] and body[0] in expiring_hashes.TYPES:
         return _expiring_hash(body, limits)
-    if _compiled is not None:
-        try:
-            value: Collection | None = _compiled.collection_of(body, limits, node_limits(limits.list_max_listpack_size))
-        except ValueError:
-            raise BadPayload from None
-        if value is not None:
-            return value
-    return _collection_in_python(body, limits)
+    try:
+        value = compiled.collection_of(body, limits, node_limits(limits.list_max_listpack_size))
+    except ValueError:
+        raise BadPayload from None
+    return _any_collection(body, limits) if value is None else value
 
 
-def _collection_in_python(body: bytes, limits: EncodingLimits) -> Collection:
+def _any_collection(body: bytes, limits: EncodingLimits) -> Collection:
+    """Read a list, set, hash or sorted set. The compiled reader leaves out old formats and rare scores."""
     reader = reader_of(body)
     value = CLASSES[reader.type_name]()
     count = 0
@@ -239,7 +234,7 @@ def _list_encoding(body: bytes, value: List, node_size: int) -> int:
         return LARGE
     bytes_max, count_max = node_limits(node_size)
     texts = value.items(0, min(count_max, bytes_max) + 1)  # each takes more than a byte
-    node, end = listpack_from(texts, 0, bytes_max, count_max)
+    node, end = compiled.listpack_from(texts, 0, bytes_max, count_max)
     return SMALL if end == len(value) and len(node) <= bytes_max else LARGE
 
 

@@ -11,27 +11,25 @@ Reference: redis/src/rdb.c, rdbLoadRioWithLoadingCtx.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
-from kvservice.rdb import expiring_hashes
+from kvservice.rdb import compiled, expiring_hashes
 from kvservice.rdb import values as types
 from kvservice.rdb.streams import STREAM_5, STREAM_7_2, STREAM_8_6, STREAM_8_8
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.strings import INTEGERS, LZF, BadPayload, CutShort, byte_at, bytes_at, length_at, string_at
 from kvservice.structures.streams import ID_BYTES
-from persistence.compiled import load
 
 SLOT_SIZES, FUNCTIONS, MODULE_STATE, IDLE, FREQUENCY, AUXILIARY, SIZES = 0xF4, 0xF5, 0xF7, 0xF8, 0xF9, 0xFA, 0xFB
 EXPIRY_MS, EXPIRY_S, DATABASE, END = 0xFC, 0xFD, 0xFE, 0xFF
-TEXT_DOCUMENT, CBOR_DOCUMENT = bytes.fromhex("81 45e25238df912c03 05"), bytes.fromhex("81 45e25238df912c04 05")
+TEXT_DOCUMENT: Final[bytes] = bytes.fromhex("81 45e25238df912c03 05")
 """What precedes the string of a document (rdb/documents)."""
+CBOR_DOCUMENT: Final[bytes] = bytes.fromhex("81 45e25238df912c04 05")
 
 Key = tuple[int | None, bytes, bytes]
 """Expiry time in ms, name and value."""
 Skip = Callable[[bytes, int], int]
 """Takes the content and the start of an item; returns the item's end."""
-
-_compiled: Final[Any] = load("kvservice.rdb.compiled")
 
 
 def head_at(content: bytes, at: int) -> tuple[tuple[int | None, int, bytes], int]:
@@ -63,10 +61,10 @@ def keys_in(records: bytes, count_max: int, key_bytes_max: int, value_bytes_max:
     others: list[Key] = []
     at = 0
     while at < len(records):
-        if _compiled is not None:
-            at = _compiled.read_keys(records, at, strings, others, count_max, key_bytes_max, value_bytes_max)
-            if at == len(records):
-                break
+        at = compiled.read_keys(records, at, strings, others, count_max, key_bytes_max, value_bytes_max)
+        if at == len(records):
+            break
+        # The compiled loop stops before a record that is unusual or wrong.
         (expiry_ms, rdb_type, name), first = head_at(records, at)
         if rdb_type not in VALUES or len(strings) + len(others) == count_max:
             raise BadPayload
@@ -76,14 +74,6 @@ def keys_in(records: bytes, count_max: int, key_bytes_max: int, value_bytes_max:
         else:
             others.append((expiry_ms, name, bytes((rdb_type,)) + records[first:at]))
     return strings, others
-
-
-def skip_common_keys(content: bytes, at: int, bytes_max: int, count_max: int) -> tuple[int, int, int]:
-    """Return how many whole keys the compiled loop skips (maybe none), their expanded size, and where they end."""
-    if _compiled is None:
-        return 0, 0, at
-    found: tuple[int, int, int] = _compiled.skip_keys(content, at, bytes_max, count_max)
-    return found
 
 
 def string_bytes(content: bytes, at: int) -> int:

@@ -14,19 +14,17 @@ from __future__ import annotations
 
 from contextlib import suppress
 from enum import IntEnum
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvservice.documents.limits import DOCUMENT_BYTES_MAX
 from kvservice.rdb import expiring_hashes, hash_templates, streams
 from kvservice.rdb import values as types
+from kvservice.rdb.compiled import Meter
 from kvservice.rdb.documents import CBOR_GROWTH_MAX
-from kvservice.rdb.file import TEXT_DOCUMENT, expiry_at, skip_length, skip_string, string_bytes
-from kvservice.rdb.listpack import texts_of_listpack
-from kvservice.rdb.strings import BadPayload, byte_at, bytes_at, encoded_length, length_at, string_at
-from kvservice.rdb.ziplist import texts_of_ziplist
+from kvservice.rdb.file import TEXT_DOCUMENT, skip_string
+from kvservice.rdb.strings import BadPayload, encoded_length, length_at
 from kvservice.structures import idempotence, stream_nodes
 from kvservice.structures.streams import CONSUMER_BYTES, DELIVERY_BYTES, EMPTY_BYTES, GROUP_BYTES, ID_BYTES
-from persistence.compiled import load
 
 EXPANDED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Admission cannot pause, and expanding this much takes some tenths of a second."""
@@ -145,79 +143,9 @@ class Limits(NamedTuple):
     compressed_node_bytes_max: int = stream_nodes.UNCOMPRESSED_BYTES_MAX
 
 
-class PythonMeter:
-    """The fallback of ``Meter`` in footprint.pxi. It expands every listpack, and trusts the nodes of streams."""
-
-    def __init__(self, content: bytes, limits: Limits) -> None:
-        self._content, self._limits = content, limits
-        self._at = self._kept_bytes = self._passing_bytes = 0
-
-    def of_value(self, layout: Layout) -> int:
-        """Measure the value behind the type byte."""
-        self._at = 1
-        with suppress(BadPayload):
-            self._measure(layout)
-        return self._kept_bytes + self._passing_bytes
-
-    def of_records(self, layouts: dict[int, Layout]) -> int:
-        """Measure the records of keys."""
-        with suppress(BadPayload):
-            while self._at < len(self._content):
-                self._at = expiry_at(self._content, self._at)[1] + 1
-                if (layout := layouts.get(self._content[self._at - 1])) is None:
-                    break
-                self._measure((Part(Kind.TEXT, KEY_BYTES), *layout))
-        return self._kept_bytes + self._passing_bytes
-
-    def _measure(self, layout: Layout) -> None:
-        content = self._content
-        for kind, size_bytes, repeated, copies in layout:
-            at, before_bytes = self._at, self._kept_bytes
-            if kind is Kind.FIXED:
-                self._at += len(bytes_at(content, at, size_bytes))
-            elif kind is Kind.LENGTH:
-                self._at = skip_length(content, at)
-            elif kind is Kind.TEXT_SCORE:
-                self._at += 1 if byte_at(content, at) in types.TEXT_INFINITIES else 1 + content[at]
-            elif kind is Kind.COUNTED:
-                count, self._at = length_at(content, at)
-                for _ in range(count):
-                    self._measure(repeated)
-                    self._kept_bytes += size_bytes
-            elif kind is Kind.LIST_NODE:
-                container, self._at = length_at(content, at)
-                self._string(Kind.TEXT if container == types.PLAIN_NODE else Kind.LISTPACK, size_bytes)
-            else:
-                self._string(kind, size_bytes)
-                self._kept_bytes += (copies - 1) * (self._kept_bytes - before_bytes)
-
-    def _string(self, kind: Kind, each_bytes: int) -> None:
-        at, self._at = self._at, skip_string(self._content, self._at)
-        size = string_bytes(self._content, at)
-        if kind is Kind.TEXT:
-            self._kept_bytes += each_bytes + size + min(size, OBJECT_BYTES) + (0 if size else 11)
-        elif kind is Kind.STRING_VALUE:
-            self._kept_bytes += size if size <= self._limits.string_bytes_max else 0
-        elif kind is Kind.DOCUMENT:
-            self._kept_bytes += min(DOCUMENT_BYTES_MAX, CBOR_GROWTH_MAX * size)
-        elif kind is Kind.INTSET:
-            self._kept_bytes += size // 2 * (each_bytes + 6 + OBJECT_BYTES)
-        else:
-            texts = (texts_of_ziplist if kind is Kind.ZIPLIST else texts_of_listpack)(string_at(self._content, at)[0])
-            self._kept_bytes += sum([each_bytes + len(text) + min(len(text), OBJECT_BYTES) for text in texts])
-            self._passing_bytes = max(self._passing_bytes, 2 * size + 2 * OBJECT_BYTES * len(texts))
-            if kind is Kind.STREAM_NODE and len(texts) > 2 and texts[2].isdigit():
-                names = texts[3 : 3 + int(texts[2][:20])]
-                self._kept_bytes += len(texts) // (len(names) + 4) * (stream_nodes.ENTRY_BYTES + sum(map(len, names)))
-
-
-_compiled: Final[Any] = load("kvservice.rdb.compiled")
-_Meter: Final[type[PythonMeter]] = _compiled.Meter if _compiled else PythonMeter
-
-
-def _meter(content: bytes, string_bytes_max: int) -> PythonMeter:
+def _meter(content: bytes, string_bytes_max: int) -> Meter:
     # Ordinary data is not compressed more than this, so a long payload of it is still measured exactly.
-    return _Meter(content, Limits(string_bytes_max, max(EXPANDED_BYTES_MAX, 16 * len(content))))
+    return Meter(content, Limits(string_bytes_max, max(EXPANDED_BYTES_MAX, 16 * len(content))))
 
 
 def bytes_of_collection(rdb_type: int, body: bytes) -> int:

@@ -21,9 +21,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import pairwise
-from typing import Any, Final
+from typing import Final
 
 from kvservice.keyspace.pausing import each, paced
+from kvservice.rdb.compiled import stream_node
 from kvservice.rdb.listpack import listpack_of, texts_of_listpack
 from kvservice.rdb.strings import (
     BadPayload,
@@ -34,6 +35,7 @@ from kvservice.rdb.strings import (
     length_at,
     string_at,
 )
+from kvservice.structures.entries_compiled import body_of
 from kvservice.structures.id_map import IdMap
 from kvservice.structures.idempotence import DURATION_S, DURATIONS_S, IDS_MAX, SIZES, Idempotence
 from kvservice.structures.stream_nodes import Kept, Node, from_first, number_bytes
@@ -45,11 +47,9 @@ from kvservice.structures.streams import (
     Delivery,
     Group,
     Stream,
-    body_of,
     parts_of_id,
     texts_in,
 )
-from persistence.compiled import load
 from replication.feature_level import LEVEL_3
 
 STREAM_5, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8 = 15, 19, 21, 26, 27
@@ -63,8 +63,6 @@ UNKNOWN: Final = (1 << 64) - 1
 """A group's ``entries-read`` when it is unknown."""
 COUNTER_MAX: Final = 1 << 63
 PIECE: Final = 500
-
-_compiled: Final[Any] = load("kvservice.rdb.compiled")
 
 
 # -- writing -----------------------------------------------------------------------------------------------------------
@@ -287,15 +285,15 @@ def _read_idempotence(reader: _Reader, stream: Stream) -> None:
 
 def node_of(first_id: int, listpack: bytes, *, is_strict: bool) -> Node:
     """Return the node that a listpack holds. Raise BadPayload."""
-    parts = _compiled.stream_node(first_id, listpack) if _compiled else None
+    parts = stream_node(first_id, listpack)
     if parts is None:
-        return node_in_python(first_id, listpack, is_strict=is_strict)
+        return any_node(first_id, listpack, is_strict=is_strict)
     ids, bodies, fields, last_id, deleted, listpack_bytes = parts
     size = _kept_size(listpack_bytes, len(ids), deleted)
     return Node(ids, bodies, Kept(first_id, fields, last_id, len(ids) + deleted, size))
 
 
-def node_in_python(first_id: int, listpack: bytes, *, is_strict: bool) -> Node:
+def any_node(first_id: int, listpack: bytes, *, is_strict: bool) -> Node:
     """Like ``node_of``. It also reads the unusual and damaged nodes that the compiled code leaves out."""
     texts = texts_of_listpack(listpack)
     try:

@@ -3,20 +3,19 @@
 A string is an integer of 1, 2 or 4 bytes (little endian), LZF-compressed bytes, or a length followed by bytes. A length
 has 6, 14, 32 or 64 bits, big endian; the upper two bits of its first byte select the width.
 Guarantees: for any input, a reader returns what was written or raises BadPayload, and never trusts a length that the
-input cannot hold. Numbers and short strings are written exactly as Redis does; with the compiled LZF, all strings are.
+input cannot hold. Strings are written exactly as Redis does.
 Reference: Redis RDB format, "Length encoding" and "String encoding".
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from math import isnan
 from struct import Struct
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from kvservice.keyspace.values import compact
+from kvservice.rdb import compiled
 from kvservice.rdb.lzf import as_literals, compress, expanded
-from persistence.compiled import load
 
 COMPRESSED_BYTES_MIN: Final = 21
 """Redis does not try to compress shorter strings."""
@@ -82,14 +81,8 @@ def encoded_in_pieces(pieces: Callable[[], Iterator[bytes]], length: int) -> Ite
     yield from tokens
 
 
-def encoded_strings_in_python(texts: list[bytes]) -> bytes:
-    """Encode and concatenate strings."""
-    return b"".join(map(encoded_string, texts))
-
-
-def encoded_scored_in_python(pairs: list[Scored]) -> bytes:
-    """Encode and concatenate pairs of string and score."""
-    return b"".join([encoded_string(member) + SCORE.pack(score) for member, score in pairs])
+encoded_strings: Final = compiled.encoded_strings
+encoded_scored: Final = compiled.encoded_scored
 
 
 def encoded_length(size: int) -> bytes:
@@ -126,12 +119,12 @@ def string_at(body: bytes, position: int) -> tuple[bytes, int]:
 
 def strings_at(body: bytes, position: int, count: int) -> tuple[list[bytes], int]:
     """Read ``count`` strings; return them and their end position. Raise BadPayload."""
-    return _read(_strings_at, body, position, count)
+    return _read(compiled.strings_at, body, position, count)
 
 
 def scored_at(body: bytes, position: int, count: int) -> tuple[list[Scored], int]:
     """Read ``count`` pairs of string and score; return them and their end position. Raise BadPayload."""
-    return _read(_scored_at, body, position, count)
+    return _read(compiled.scored_at, body, position, count)
 
 
 def _read(read: Callable[[bytes, int, int], Found], body: bytes, position: int, count: int) -> Found:
@@ -141,28 +134,6 @@ def _read(read: Callable[[bytes, int, int], Found], body: bytes, position: int, 
         return read(body, position, count)
     except ValueError:
         raise BadPayload from None
-
-
-def strings_at_in_python(body: bytes, position: int, count: int) -> tuple[list[bytes], int]:
-    """Read ``count`` strings; return them and their end position. Raise BadPayload."""
-    texts: list[bytes] = []
-    for _ in range(count):
-        text, position = string_at(body, position)
-        texts.append(text)
-    return texts, position
-
-
-def scored_at_in_python(body: bytes, position: int, count: int) -> tuple[list[Scored], int]:
-    """Read ``count`` pairs of string and score; return them and their end position. Raise BadPayload."""
-    pairs: list[Scored] = []
-    for _ in range(count):
-        member, position = string_at(body, position)
-        score = float(SCORE.unpack(bytes_at(body, position, SCORE.size))[0])
-        if isnan(score):
-            raise BadPayload
-        pairs.append((member, score))
-        position += SCORE.size
-    return pairs, position
 
 
 def length_at(body: bytes, position: int) -> tuple[int, int]:
@@ -191,18 +162,3 @@ def bytes_at(body: bytes, position: int, size: int) -> bytes:
     if position + size > len(body):
         raise CutShort(position + size)
     return body[position : position + size]
-
-
-_compiled: Final[Any] = load("kvservice.rdb.compiled")
-_strings_at: Final[Callable[[bytes, int, int], tuple[list[bytes], int]]] = (
-    _compiled.strings_at if _compiled else strings_at_in_python
-)
-_scored_at: Final[Callable[[bytes, int, int], tuple[list[Scored], int]]] = (
-    _compiled.scored_at if _compiled else scored_at_in_python
-)
-encoded_strings: Final[Callable[[list[bytes]], bytes]] = (
-    _compiled.encoded_strings if _compiled else encoded_strings_in_python
-)
-encoded_scored: Final[Callable[[list[Scored]], bytes]] = (
-    _compiled.encoded_scored if _compiled else encoded_scored_in_python
-)

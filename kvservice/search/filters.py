@@ -36,6 +36,7 @@ from kvservice.search.postings import (
     values_at,
 )
 from kvservice.search.rows import GAP, TERM
+from kvservice.search.vectors_compiled import measure
 from kvservice.search.words import stem_of
 from kvservice.search.work import Work
 from kvservice.structures import SortedSet
@@ -217,7 +218,7 @@ class Target(NamedTuple):
         for first in range(0, len(numbers), size):
             piece = numbers[first : first + size]
             self.work.spend(UNITS_PER_CONDITION + int(units_per_row * len(piece)))
-            vectors.measure(self.form, self.packed, self.stored.packed, piece, found[first : first + size])
+            measure(self.form, self.packed, self.stored.packed, piece, found[first : first + size])
         return found
 
     def within(self, radius: float) -> Filter:

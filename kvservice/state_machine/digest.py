@@ -40,11 +40,11 @@ from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import logged_database
 from kvservice.protocol.reply import OK, ErrorReply, Reply, Status
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.state_machine.digest_compiled import sum_of
 from kvservice.state_machine.released_keys import keys_at_level_2
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from kvservice.structures import Document
-from persistence.compiled import load
 
 CHECKPOINTS_MAX: Final = 600
 """Ten minutes with writes in every second. A peer that is further behind is sent a snapshot anyway."""
@@ -77,7 +77,6 @@ Found = tuple[bytes, Value, int]
 _ENTRY: Final = Struct("<QQQIIQ").pack
 _CHECKPOINT: Final = Struct("<QQQQ").pack
 _KEY: Final = Struct("<QIIII").pack
-_compiled: Final = load("kvservice.state_machine.digest_compiled")
 _pack: Final = msgspec.msgpack.Encoder().encode
 _crc: Final[Callable[[bytes], int]] = google_crc32c.value
 _extend: Final[Callable[[int, bytes], int]] = google_crc32c.extend
@@ -363,11 +362,11 @@ class Uncounted(list[Reply]):
 
 def hash_of_reply(reply: Reply) -> int:
     """Return what ``StateDigests.answered`` adds for a reply that is no integer."""
-    return _sum_of(reply) if _compiled is None else int(_compiled.sum_of(reply, _sum_of))
+    return sum_of(reply, _sum_of)
 
 
 def _sum_of(reply: Reply) -> int:
-    """Return the hash of a write's reply; 0 for OK, and for errors, which are counted separately."""
+    """Return the hash of a reply of any type; 0 for OK, and for errors, which are counted separately."""
     if isinstance(reply, Uncounted):
         return 0
     if isinstance(reply, Status):

@@ -29,6 +29,7 @@ from kvservice.state_machine.call_modes import DRAFT, NESTED, SLICED, TOP_LEVEL,
 from kvservice.state_machine.context import Context, RandomSource
 from kvservice.state_machine.defects import InternalError, PartlyApplied
 from kvservice.state_machine.digest import ChainState, StateDigests
+from kvservice.state_machine.fast_path import Replayer
 from kvservice.state_machine.large_replies import discard
 from kvservice.state_machine.read_only import check_read_only
 from kvservice.state_machine.ready_keys import ReadyKeys
@@ -43,12 +44,9 @@ from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
-from persistence.compiled import load
 from replication.feature_level import LEVEL_3, LEVEL_4, OLDEST_LEVEL
 from replication.wiring import unconnected
 
-fast_path: Final = load("kvservice.state_machine.fast_path")
-"""None if the compiled modules are not built."""
 UNCHECKED: Final = (Mode.NODE, Mode.DELEGATED)
 """The modes in which the caller has checked the slot, or the command uses no key. So it is with DRAFT."""
 FEW_COMMANDS: Final = 10
@@ -122,7 +120,7 @@ class Machine:
         self.on_defect: Callable[[CommandSpec, BaseException], None] = unconnected()
         self.claim_time_to_read: Callable[[], bool] = unconnected(lambda: True)
         """Returns whether a read-only transaction outside the log has time for another command that may be slow."""
-        self._replayer = None if fast_path is None else fast_path.Replayer(self, self._replay_mixed)
+        self._replayer = Replayer(self, self._replay_mixed)
 
     @property
     def level(self) -> int:
@@ -566,8 +564,7 @@ class Machine:
         ``payload`` may also be a part of an entry that starts in database ``db``.
         """
         start = end_of_origin_header(payload)
-        if self._replayer is not None:
-            start, db = self._replayer.run(payload, start, db)
+        start, db = self._replayer.run(payload, start, db)
         if start < len(payload):
             db = self._replay_in_python(payload[start:], db)
         # Statistics count only the commands of this node's clients.
@@ -576,6 +573,7 @@ class Machine:
         return db
 
     def _replay_in_python(self, payload: bytes, db: int) -> int:
+        """Apply what ``Replayer`` has left: all from a very long command on, and most of an entry below level 3."""
         # No client waits for these replies: with a negative budget, reads are skipped and no large reply is kept.
         with self.replies.replaced(-1):
             for commands in paced(groups_of(payload)):

@@ -5,7 +5,7 @@ into it. The order therefore depends only on the commands: a random member is ``
 node, and a scan goes from the last position down, with the number of remaining members as its cursor. Copies share
 memory until one of them changes (copy-on-write), so a copy takes one reference for thousands of members.
 
-Guarantees: the compiled classes and their Python fallbacks give the same results, order and digests.
+Guarantees: the same commands give the same results, order and digests on every node.
 Leaves to the caller: random choices, size limits, and the semantics of commands.
 """
 
@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 
 from kvservice.structures.document import Document
 from kvservice.structures.expiring_hash import ExpiringHash
-from kvservice.structures.selected import Hash, List, Set, SortedSet
+from kvservice.structures.packed import Hash, List, Set, SortedSet
 from kvservice.structures.streams import Stream
 
 Collection: TypeAlias = Hash | ExpiringHash | List | Set | SortedSet | Stream

@@ -16,8 +16,8 @@ from typing import Final
 
 import msgspec
 
-from kvservice.structures.runs import ALL
-from kvservice.structures.selected import Hash, SortedSet
+from kvservice.structures.id_map import ALL
+from kvservice.structures.packed import Hash, SortedSet
 from kvservice.structures.sharing import is_last_shared
 
 DEADLINE_MAX_MS: Final = (1 << 46) - 1

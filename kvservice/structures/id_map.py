@@ -17,7 +17,7 @@ from weakref import WeakSet
 
 import google_crc32c
 
-from kvservice.structures.selected import SharedList
+from kvservice.structures.packed import SharedList
 from kvservice.structures.untracked import untracked
 
 FULL: Final = 100

@@ -15,15 +15,15 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, cast
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple, cast
 
 import google_crc32c
 
+from kvservice.structures.entries_compiled import entry_bytes, ids_repr
 from kvservice.structures.id_map import Block, DigestedIdMap
 from kvservice.structures.node_compression import compressed, decompressed
 from kvservice.structures.untracked import untracked
-from persistence.compiled import load
 
 SEQUENCE_BITS: Final = 64
 SEQUENCE_MAX: Final = (1 << SEQUENCE_BITS) - 1
@@ -276,25 +276,3 @@ def text_bytes(text: bytes) -> int:
     size += 1 if size < 1 << 6 else 2 if size < 1 << 12 else 5
     # Add the backlen: the element's size in 7-bit groups.
     return size + (1 if size < 1 << 7 else next(groups for groups in range(2, 6) if size < (1 << 7 * groups) - 1))
-
-
-def entry_bytes_in_python(first_id: int, fields: list[bytes], entry_id: int, texts: Sequence[bytes]) -> int:
-    """Return the size of an entry in the listpack of a node with this master id and these fields."""
-    milliseconds, sequence = from_first(first_id, entry_id)
-    size = 2 + number_bytes(milliseconds) + number_bytes(sequence)
-    count = len(texts) // 2
-    if [*texts[::2]] == fields:
-        return size + sum(map(text_bytes, texts[1::2])) + number_bytes(count + 3)
-    return size + number_bytes(count) + sum(map(text_bytes, texts)) + number_bytes(2 * count + 4)
-
-
-def ids_repr_in_python(ids: list[int]) -> bytes:
-    """Return the ids of a node as they enter its digest."""
-    return repr(ids).encode()
-
-
-_compiled: Final[Any] = load("kvservice.structures.entries_compiled")
-entry_bytes: Final[Callable[[int, list[bytes], int, Sequence[bytes]], int]] = (
-    _compiled.entry_bytes if _compiled else entry_bytes_in_python
-)
-ids_repr: Final[Callable[[list[int]], bytes]] = _compiled.ids_repr if _compiled else ids_repr_in_python

@@ -13,11 +13,12 @@ Leaves to the caller: passing ascending ids to ``add``, and the semantics of com
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import google_crc32c
 import msgspec
 
+from kvservice.structures.entries_compiled import body_of
 from kvservice.structures.id_map import ALL, DigestedIdMap, IdMap
 from kvservice.structures.idempotence import DURATION_S, IDS_MAX, Idempotence
 from kvservice.structures.name_map import NameMap
@@ -32,7 +33,6 @@ from kvservice.structures.stream_nodes import (
 from kvservice.structures.stream_nodes import SEQUENCE_BITS as SEQUENCE_BITS
 from kvservice.structures.stream_nodes import SEQUENCE_MAX as SEQUENCE_MAX
 from kvservice.structures.untracked import untracked
-from persistence.compiled import load
 
 ID_BITS: Final = 128
 ID_MAX: Final = (1 << ID_BITS) - 1
@@ -45,11 +45,8 @@ DELIVERY_BYTES: Final = 260
 """The cost of a pending entry, which is listed in both its group and its consumer."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_compiled: Final[Any] = load("kvservice.structures.entries_compiled")
-body_of: Final[Callable[[Sequence[bytes]], bytes]] = _compiled.body_of if _compiled else _encode
-"""Packs the fields and values of an entry into one bytes object."""
 texts_in: Final = msgspec.msgpack.Decoder(list[bytes]).decode
-"""Unpacks them."""
+"""Unpacks the fields and values of an entry, which ``body_of`` has packed."""
 _kept_node: Final = msgspec.msgpack.Decoder(tuple[bytes, tuple[list[bytes], bytes, bytes, int, int]]).decode
 _STREAM, _NODE, _ENTRY, _GROUP, _CONSUMER, _DELIVERY = b"S", b"N", b"E", b"G", b"C", b"D"
 _RELEASED, _IDEMPOTENCE, _PRODUCER = b"R", b"I", b"P"

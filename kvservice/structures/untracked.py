@@ -11,22 +11,6 @@ Guarantees: the container and its items are still freed by reference counting.
 Leaves to the caller: using it only for a container that is never part of a reference cycle, which would leak.
 """
 
-import ctypes
-from typing import TYPE_CHECKING, Final, TypeVar
+from kvservice.structures.untracked_compiled import untracked
 
-from persistence.compiled import load
-
-Container = TypeVar("Container")
-
-_untrack: Final = ctypes.PYFUNCTYPE(None, ctypes.py_object)(("PyObject_GC_UnTrack", ctypes.pythonapi))
-
-
-def untracked(container: Container) -> Container:
-    """Return a dict, a list or an instance of a Python class, which the garbage collector no longer visits."""
-    # The wrapper keeps ctypes from looking for an attribute that would stand in for the argument.
-    _untrack(ctypes.py_object(container))
-    return container
-
-
-if not TYPE_CHECKING and (compiled := load("kvservice.structures.untracked_compiled")):
-    untracked = compiled.untracked
+__all__ = ["untracked"]

@@ -8,14 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from kvservice.structures import SortedSet, fallback
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 
 SIZE = 30_000
 KEYS = [b"m%d" % number for number in range(120_000)]
 NAMES = KEYS[:SIZE]
-COPIES = 3 if SortedSet is fallback.SortedSet else 20
-"""The number of sets in the long union. It is lower for the Python fallback, which is much slower."""
+COPIES = 20
+"""The number of sets in the long union."""
 OPTIONS = ("--enable-debug-command", "yes")
 
 

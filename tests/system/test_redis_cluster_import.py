@@ -317,7 +317,6 @@ def test_live_import_from_redis_into_shard_applies_each_command_once_across_fail
                 until_more_rounds(source)
                 leader.kill()
                 until_more_rounds(source)
-                leader.environment["REDAN_COMPILED"] = "no"
                 leader.start()
                 until_more_rounds(source)
             following.terminate()

@@ -16,19 +16,19 @@ Leaves to the caller: not calling ``closed`` if nothing changed; updating the en
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import Final, TypeVar, cast
 
+from kvservice.commands.base import collections_compiled
 from kvservice.errors import WrongType
 from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.live_fields import live_fields
 from kvservice.state_machine.context import Context
 from kvservice.structures import Collection, ExpiringHash, Hash
-from persistence.compiled import load
 
 Wanted = TypeVar("Wanted", bound=Collection)
 
 
-def read(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
+def _read(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
     """For a read: return the collection at a key or None, and count the hit or miss. Raise WrongType.
 
     For a hash with deadlines the result may be a stand-in that hides expired fields (keyspace/live_fields).
@@ -45,7 +45,7 @@ def read(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
     return cast("Wanted", value)
 
 
-def found(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
+def _found(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
     """For a write: return the collection at a key or None. The caller must not change it. Raise WrongType."""
     value = ctx.db.get(key)
     if value is not None and type(value) is not wanted:
@@ -53,7 +53,7 @@ def found(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
     return cast("Wanted | None", value)
 
 
-def opened(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted:
+def _opened(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted:
     """Return the collection at a key for changing it, or a new one that is not stored yet. Raise WrongType."""
     db = ctx.db
     value = db.get(key)
@@ -64,9 +64,18 @@ def opened(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted:
     return cast("Wanted", db.opened(key))
 
 
-def closed(ctx: Context, key: bytes, value: Collection, cost_before: int, changes: int = 1) -> None:
+def _closed(ctx: Context, key: bytes, value: Collection, cost_before: int, changes: int = 1) -> None:
     """Record the change of a collection that ``opened`` returned."""
     ctx.db.closed(key, value, cost_before, changes)
+
+
+# Compiled code handles the common keys. It calls the functions above for a speculation, and for a key that has expired
+# or is observed.
+collections_compiled.take_fallbacks(_read, _found, _opened, _closed)
+read: Final = collections_compiled.read
+found: Final = collections_compiled.found
+opened: Final = collections_compiled.opened
+closed: Final = collections_compiled.closed
 
 
 def signal_modified(ctx: Context, kind: bytes, name: bytes, key: bytes, value: Collection) -> None:
@@ -81,8 +90,3 @@ def dropped(ctx: Context, key: bytes) -> None:
     """Delete the destination key of a command whose result is empty, and send the notification."""
     if ctx.db.delete(key) and ctx.on_event is not None:
         ctx.on_event(GENERIC, b"del", key)
-
-
-if not TYPE_CHECKING and (compiled := load("kvservice.commands.base.collections_compiled")):
-    compiled.take_fallbacks(read, found, opened, closed)
-    read, found, opened, closed = compiled.read, compiled.found, compiled.opened, compiled.closed

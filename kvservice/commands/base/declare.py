@@ -228,10 +228,9 @@ class CommandGroup:
         self.internal_makers.append(make)
         return make
 
-    def use_compiled(self, name: str, run: Function) -> Function:
-        """Let a compiled function run a declared command in place of its Python fallback."""
+    def use_compiled(self, name: str, run: Function) -> None:
+        """Put a compiled function in front of a declared command. It calls the declared one for the other cases."""
         self.specs[name] = replace(self.specs[name], run=run)
-        return run
 
     def _fields(self, name: str, options: Any) -> dict[str, Any]:
         fields: dict[str, Any] = {**self._defaults, **options}

@@ -226,7 +226,7 @@ def begin_dump(ctx: Context, args: Args) -> LongRead | None:
 @command(
     "dump key:0", "readonly", keys="RO access", since="2.6.0", level=1, complexity=OF_VALUE,
     tips="nondeterministic_output", begin=begin_dump, begins_from=2,
-    reads_node_state=True,  # only the compiled build compresses
+    reads_node_state=True,  # a member of 0.6.0 may not compress
 )  # fmt: skip
 def dump(ctx: Context, args: Args) -> Reply:
     """Returns a value in the serialized form that RESTORE accepts."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NoReturn, cast
+from typing import Final, NoReturn
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import OF_KEYS, OF_VALUE, CommandGroup
@@ -27,14 +27,11 @@ from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES, Value
 from kvservice.protocol.reply import OK, Reply, Status
 from kvservice.protocol.table import MANY_ARGUMENTS, Args
+from kvservice.state_machine import fast_path
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import check_no_moves
 from kvservice.state_machine.tables.indexes import IndexTable
 from kvservice.state_machine.tables.shards import ShardTable
-from persistence.compiled import load
-
-_compiled: Final = load("kvservice.state_machine.fast_path")
-"""The compiled loops over a database, or None if they are not built."""
 
 NO_SUCH_KEY: Final = "no such key"
 SAME_OBJECTS: Final = "source and destination objects are the same"
@@ -75,8 +72,8 @@ def _delete_some(ctx: Context, keys: Args) -> int:
     if ctx.on_event is not None:
         return _delete_and_notify(ctx, keys, ctx.on_event)
     # The compiled loop cannot work on the stand-in of a speculation.
-    if _compiled is not None and type(ctx.db) is Database:
-        return cast(int, _compiled.delete_all(ctx.db, [*keys]))
+    if type(ctx.db) is Database:
+        return fast_path.delete_all(ctx.db, [*keys])
     return ctx.db.delete_all(keys)
 
 

@@ -10,11 +10,10 @@ Reference: G. Niemeyer, geohash; Redis ``geohash.c`` and ``geohash_helper.c``.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvservice.commands.geo.shapes import Shape
-from kvservice.keyspace.globe import DEGREE, EARTH_RADIUS_M, LATITUDE_MAX, LONGITUDE_MAX, QUICK, Functions
-from persistence.compiled import load
+from kvservice.keyspace.globe import DEGREE, EARTH_RADIUS_M, LATITUDE_MAX, LONGITUDE_MAX, Functions
 
 Found = tuple[float, bytes, float, tuple[float, float]]
 """A search result: distance from the centre in metres, member, score, and (longitude, latitude)."""
@@ -72,17 +71,6 @@ def _whole(score: float) -> int:
 def _border(number: int, digits: int, limit: float) -> float:
     """Return the coordinate at which a row or column begins, in a grid from -limit to limit."""
     return -limit + number / (1 << digits) * (2 * limit)
-
-
-def found_in(shape: Shape, members: list[tuple[bytes, float]]) -> list[Found]:
-    """Return the members that lie inside a shape."""
-    found = []
-    for member, score in members:
-        place = place_of(score)
-        distance_m = shape.distance_m(*place, QUICK)
-        if distance_m is not None:
-            found.append((distance_m, member, score, place))
-    return found
 
 
 class _Borders(NamedTuple):
@@ -206,7 +194,3 @@ def _outside(cell: _Cell, borders: _Borders) -> set[tuple[int, int]]:
         (0, 1): here.north > borders.north,
     }
     return {side for side, is_outside in sides.items() if is_outside}
-
-
-if not TYPE_CHECKING and (compiled := load("kvservice.commands.geo.grid_compiled")):
-    found_in = compiled.found_in

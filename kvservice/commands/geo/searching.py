@@ -19,7 +19,8 @@ from kvservice.commands.base.collections import read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of
 from kvservice.commands.base.sliced_sort import Merger
-from kvservice.commands.geo.grid import Found, found_in, place_of, ranges_around
+from kvservice.commands.geo.grid import Found, place_of, ranges_around
+from kvservice.commands.geo.grid_compiled import found_in
 from kvservice.commands.geo.places import distance_reply, place_in, position_reply, unit_in
 from kvservice.commands.geo.shapes import EXACT, Shape, box, circle
 from kvservice.commands.sorted_sets.encodings import gathered, store

@@ -30,12 +30,9 @@ from kvservice.commands.hyperloglog.registers import (
     Text,
     dense,
     estimated,
-    histogram,
     runs_of,
-    united,
-    with_elements,
-    with_registers,
 )
+from kvservice.commands.hyperloglog.registers_compiled import histogram, united, with_elements, with_registers
 from kvservice.errors import DamagedValue, RequestError, WrongType
 from kvservice.keyspace.events import FEED_ONLY, STRING
 from kvservice.keyspace.paged_string import PAGED_FROM, PagedString, raw_string

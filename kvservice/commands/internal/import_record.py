@@ -36,8 +36,8 @@ from kvservice.keyspace.pausing import paced
 from kvservice.protocol.payload import groups_of
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import EVERY_KEY, NAME_OF, Args, CheckedAs, CommandSpec, CommandTable
+from kvservice.state_machine import fast_path
 from kvservice.state_machine.context import Context
-from kvservice.state_machine.machine import fast_path
 from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.imports import ImportTable, RunningImport
 from kvservice.state_machine.tables.libraries import Libraries
@@ -147,13 +147,13 @@ def may_be_packed(spec: CommandSpec) -> bool:
 def _run_packed(table: CommandTable, ctx: Context, args: Args) -> Reply:
     failures: list[Reply] = []
     # The compiled loop checks no slots.
-    compiled = fast_path if ctx.tables.of(ShardTable).owned is None else None
+    owns_all_slots = ctx.tables.of(ShardTable).owned is None
     done = 0
     for commands in paced(groups_of(bytes(args[1]))):
         for name, group in groupby(commands, NAME_OF):
             alike = [*group]
-            if name == b"SET" and compiled is not None and max(map(len, alike)) == 3:
-                compiled.set_all(ctx.db, alike)
+            if name == b"SET" and owns_all_slots and max(map(len, alike)) == 3:
+                fast_path.set_all(ctx.db, alike)
             else:
                 for index, reply in enumerate(ctx.call_alike(table.by_name[name], alike), done):
                     if isinstance(reply, ErrorReply):

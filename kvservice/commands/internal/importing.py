@@ -48,6 +48,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import EVERY_KEY, Args, CheckedAs, CommandSpec, CommandTable
 from kvservice.rdb import expiring_hashes
 from kvservice.rdb.collections import CLASSES, HASHTABLE, LARGE, collection_of, node_limits
+from kvservice.rdb.compiled import Storing
 from kvservice.rdb.documents import is_document, read_document
 from kvservice.rdb.file import head_at, keys_in, string_bytes
 from kvservice.rdb.footprint import bytes_of_records
@@ -60,7 +61,6 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import Collection, ExpiringHash, Set, Stream
-from persistence.compiled import load
 from replication.feature_level import LEVEL_3, LEVEL_5, LEVEL_6
 
 KEYS: Final = b"REDAN.IMPORT.KEYS"
@@ -80,7 +80,6 @@ EXISTS: Final = "the key exists already (--replace overwrites it)"
 DAMAGED: Final = "its value is damaged or empty"
 GONE: Final = "the key was evicted or changed while it was imported"
 
-_compiled: Final[Any] = load("kvservice.rdb.compiled")
 
 command = CommandGroup()
 
@@ -206,14 +205,14 @@ def _check_owned(ctx: Context, keys: Iterable[bytes]) -> None:
         raise PlanRefused("a key belongs to another shard; run the import again once no slots are moving")
 
 
-def _storing(ctx: Context, run: _Import) -> Any | None:
-    """Return the compiled loop over the keys; None if it is not built, or if a listener needs an event per key."""
+def _storing(ctx: Context, run: _Import) -> Storing | None:
+    """Return the compiled loop over the keys; None for a speculation, or if a listener needs an event per key."""
     db, limits = ctx.db, ctx.thresholds
     listeners = (ctx.on_event, db.watches, db.blocked_clients, db.notifications, db.order)
-    if _compiled is None or type(db) is not Database or any(listener is not None for listener in listeners):
+    if type(db) is not Database or any(listener is not None for listener in listeners):
         return None
-    return _compiled.Storing(
-        db, limits, node_limits(limits.list_max_listpack_size), run.key_bytes_max, run.flags & REPLACE,
+    return Storing(
+        db, limits, node_limits(limits.list_max_listpack_size), run.key_bytes_max, bool(run.flags & REPLACE),
         HOLD_MS if run.flags & HOLD else 0, HELD_SPAN_MS,
     )  # fmt: skip
 

@@ -22,6 +22,7 @@ from typing import Final
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants, changes_from
 from kvservice.commands.internal.leases import GRANT
+from kvservice.commands.internal.request_ids_compiled import in_front_of
 from kvservice.errors import NotAppliedError, NotWithShards, RequestError, ScriptStopped
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
@@ -37,10 +38,7 @@ from kvservice.state_machine.tables.request_ids import (
 )
 from kvservice.state_machine.tables.retries import is_retry
 from kvservice.state_machine.tables.shards import ShardTable
-from persistence.compiled import load
 from replication.feature_level import LEVEL_4
-
-_compiled: Final = load("kvservice.commands.internal.request_ids_compiled")
 
 _NAMES: Final = Variants(b"REDAN.ONCE")
 ONCE: Final = _NAMES.writing
@@ -185,8 +183,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
             spec.check_growth(command, length_of, bytes_max)
 
     specs = _NAMES.specs(
-        run if _compiled is None else _compiled.in_front_of(run),
-        run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
+        in_front_of(run), run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
         find_keys=keys_of, slot_keys=slot_keys_of, check_growth=check_growth, find_level=level_of,
         shown_as=lambda args: [args[COMMAND_AT:]], changes=changes_from(COMMAND_AT, table),
     )  # fmt: skip

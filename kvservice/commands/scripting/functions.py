@@ -131,7 +131,7 @@ def delete(ctx: Context, args: Args) -> Reply:
 
 @command(
     "function|dump", "noscript", since="7.0.0", level=2, complexity=OF_LIBRARIES, access="readonly",
-    reads_node_state=True,  # only the compiled build compresses
+    reads_node_state=True,  # a member of 0.6.0 may not compress
 )  # fmt: skip
 def dump(ctx: Context, _args: Args) -> Reply:
     """Returns all libraries in the serialized form that FUNCTION RESTORE accepts."""

@@ -6,11 +6,12 @@ Reference: redis/src/t_stream.c; the Redis command pages of the stream group.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.collections import closed, found, opened, read
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.streams import adding_compiled
 from kvservice.commands.streams.consumers import noted
 from kvservice.commands.streams.ids import id_of, shown
 from kvservice.commands.streams.producers import NO_KEY, content_id, record
@@ -23,7 +24,6 @@ from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS
-from persistence.compiled import load
 from replication.feature_level import LEVEL_3
 
 NOT_ABOVE: Final = "The ID specified in XADD is equal or smaller than the target stream top item"
@@ -97,9 +97,8 @@ def _next_id(last_id: int, options: Options, now_ms: int) -> int:
     return entry_id
 
 
-if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.adding_compiled")):
-    compiled.take_fallback(xadd)
-    xadd = command.use_compiled("xadd", compiled.xadd)
+adding_compiled.take_fallback(xadd)
+command.use_compiled("xadd", adding_compiled.xadd)
 
 
 @command("xlen key:0", "readonly fast", keys="RO", since="5.0.0", level=2)

@@ -10,14 +10,12 @@ Reference: redis/src/t_stream.c, streamGenericParseIDOrReply and streamParseInte
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable
-from typing import Any, Final, cast
+from collections.abc import Iterable
+from typing import Final, cast
 
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import Reply
-from kvservice.structures.stream_nodes import Entries
-from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS, SEQUENCE_MAX, texts_in
-from persistence.compiled import load
+from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS, SEQUENCE_MAX
 
 BAD_ID: Final = "Invalid stream ID specified as stream command argument"
 BAD_FIRST: Final = "invalid start ID for the interval"
@@ -89,22 +87,3 @@ def entries_shown(entries: Iterable[tuple[int, list[bytes]]]) -> list[Reply]:
     """Return entries as a reply: each is its id and a list of its fields and values."""
     # ``shown`` is inlined, because there may be very many entries.
     return [[b"%d-%d" % (each >> SEQUENCE_BITS, each & SEQUENCE_MAX), cast("Reply", texts)] for each, texts in entries]
-
-
-def answered_in_python(entries: list[tuple[int, bytes]]) -> list[Reply]:
-    """Return stored entries, each an id and its packed fields, as a reply."""
-    return entries_shown([(entry_id, texts_in(body)) for entry_id, body in entries])
-
-
-def answered_after_in_python(entries: Entries, known: int, count: int) -> list[Reply]:
-    """Return up to ``count`` entries after an id as a reply."""
-    return answered_in_python(entries.between(known + 1, ID_MAX, count))
-
-
-_compiled: Final[Any] = load("kvservice.structures.entries_compiled")
-answered: Final[Callable[[list[tuple[int, bytes]]], list[Reply]]] = (
-    _compiled.answered if _compiled else answered_in_python
-)
-answered_after: Final[Callable[[Entries, int, int], list[Reply]]] = (
-    _compiled.answered_after if _compiled else answered_after_in_python
-)

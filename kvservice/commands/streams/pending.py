@@ -8,13 +8,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvservice.commands.base.absolute_times import check_time
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.collections import opened, read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.write_replies import fitting_count, is_full, too_many_entries
+from kvservice.commands.streams import groups_compiled
 from kvservice.commands.streams.consumers import count_lookup, group_of, noted, one_more, quoted, seen
 from kvservice.commands.streams.ids import entries_shown, first_of, id_of, last_of, shown
 from kvservice.commands.streams.repeats import check_repeats
@@ -26,7 +27,6 @@ from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, Delivery, Group, PendingEntry, Released, texts_in
-from persistence.compiled import load
 
 PIECE: Final = 100
 """Pending entries are read in pieces of this size."""
@@ -56,11 +56,8 @@ def xack(ctx: Context, args: Args) -> Reply:
     return confirmed
 
 
-if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.groups_compiled")):
-    compiled.take_xack(xack)
-    xack = command.use_compiled("xack", compiled.xack)
-
-# -- looking ----------------------------------------------------------------------------------------------------------
+groups_compiled.take_xack(xack)
+command.use_compiled("xack", groups_compiled.xack)
 
 
 class PendingRange(NamedTuple):

@@ -13,13 +13,14 @@ from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.collections import read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import LONG_FROM
-from kvservice.commands.streams.ids import answered, first_of, last_of
+from kvservice.commands.streams.ids import first_of, last_of
 from kvservice.errors import RequestError
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
+from kvservice.structures.entries_compiled import answered
 from kvservice.structures.id_map import ALL
 from kvservice.structures.stream_nodes import Entries
 

@@ -18,7 +18,7 @@ from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.blocking import TIMEOUT_MS_MAX
 from kvservice.commands.base.collections import found, read
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.streams.ids import answered_after, id_of, shown
+from kvservice.commands.streams.ids import id_of, shown
 from kvservice.commands.streams.repeats import bodies_after, check_repeats
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import PIECE, pause
@@ -26,6 +26,7 @@ from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import Args, Blocking, KeysAfter
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
+from kvservice.structures.entries_compiled import answered_after
 from kvservice.structures.id_map import ALL
 from replication.feature_level import LEVEL_3, NEWEST_LEVEL, OLDEST_LEVEL
 

@@ -16,14 +16,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from kvservice.commands.base.collections import found, opened
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.write_replies import fitting_count, too_many_entries
+from kvservice.commands.streams import groups_compiled
 from kvservice.commands.streams.claiming import claimed, idle_ids, may_be_claimed
 from kvservice.commands.streams.consumers import count_lookup, group_of, noted, one_more, seen
-from kvservice.commands.streams.ids import answered, id_of, shown
+from kvservice.commands.streams.ids import id_of, shown
 from kvservice.commands.streams.progress import note_read
 from kvservice.commands.streams.reading import (
     LAST,
@@ -43,9 +44,9 @@ from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import Args, Blocking, KeysAfter, SizeOf
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import Stream
+from kvservice.structures.entries_compiled import answered
 from kvservice.structures.id_map import ALL
 from kvservice.structures.streams import DELIVERY_BYTES, ID_MAX, Delivery, Group
-from persistence.compiled import load
 from replication.feature_level import LEVEL_3, NEWEST_LEVEL
 
 NO_END: Final = (
@@ -154,9 +155,8 @@ def xreadgroup(ctx: Context, args: Args) -> Reply:
     return answer or NULL_ARRAY
 
 
-if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.groups_compiled")):
-    compiled.take_xreadgroup(xreadgroup)
-    xreadgroup = command.use_compiled("xreadgroup", compiled.xreadgroup)
+groups_compiled.take_xreadgroup(xreadgroup)
+command.use_compiled("xreadgroup", groups_compiled.xreadgroup)
 
 
 def _start_id(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:

@@ -7,12 +7,13 @@ Reference: the Redis command pages of BITFIELD and BITFIELD_RO.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 from kvservice.commands.base.arguments import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import extending
 from kvservice.commands.base.lookup import Text, current_string, raw_of, read_string, writable_bits
+from kvservice.commands.strings.bits_compiled import Operations
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import FEED_ONLY, STRING
 from kvservice.keyspace.paged_string import PAGED_FROM, RawString
@@ -20,10 +21,7 @@ from kvservice.keyspace.values import INT64_MAX, compact
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
-from persistence.compiled import load
 
-bits_compiled: Final = load("kvservice.commands.strings.bits_compiled")
-"""The compiled loop over many operations; None without compiled modules."""
 COMPILED_ARGUMENTS_MIN: Final = 16
 """With fewer arguments the compiled loop is no faster."""
 BAD_TYPE: Final = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
@@ -174,7 +172,7 @@ def length_written(args: Args) -> int:
     """Return the number of bytes up to the end of the last integer that BITFIELD writes. Raise RequestError."""
     compiled = compiled_of(args)
     if compiled is not None:
-        return int(compiled.bits_min + 7) >> 3
+        return (compiled.bits_min + 7) >> 3
     ends = [operation.offset + operation.width.bits for operation in operations_of(args) if operation.word != b"GET"]
     return (max(ends, default=0) + 7) >> 3
 
@@ -218,29 +216,29 @@ def _changed(ctx: Context, key: bytes, changes: int, is_longer: bool) -> None:
         ctx.on_event(STRING if changes else FEED_ONLY, b"setbit", key)
 
 
-def compiled_of(args: Args) -> Any:
+def compiled_of(args: Args) -> Operations | None:
     """Return the operations for the compiled loop, or None where Python runs them. Raise RequestError."""
-    if bits_compiled is None or len(args) < COMPILED_ARGUMENTS_MIN:
+    if len(args) < COMPILED_ARGUMENTS_MIN:
         return None
-    operations = bits_compiled.Operations(list(args))
+    operations = Operations(list(args))
     if operations.wrong_at:
         operations_of(args, operations.wrong_at)
         return None
     return operations
 
 
-def run_compiled(ctx: Context, key: bytes, operations: Any) -> Reply:
+def run_compiled(ctx: Context, key: bytes, operations: Operations) -> Reply:
     """Do what ``bitfield`` does."""
     bytes_min = (operations.bits_min + 7) >> 3
     value = current_string(ctx, key) if bytes_min else read_string(ctx, key)
     if max(bytes_min, len(raw_of(value))) >= PAGED_FROM:
         ctx.expect(operations.count)
     if not bytes_min:
-        return cast("Reply", operations.run(raw_of(value), False)[0])
+        return operations.run(raw_of(value), False)[0]
     is_longer = bytes_min > len(raw_of(value))
     replies, stored = operations.run(writable_bits(ctx, key, value, bytes_min), is_longer)
     _changed(ctx, key, stored, is_longer)
-    return cast("Reply", replies)
+    return replies
 
 
 @command(

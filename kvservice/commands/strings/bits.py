@@ -8,15 +8,14 @@ Reference: the Redis command pages of the bitmap group. BITFIELD is in ``bitfiel
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import reduce
-from operator import and_, or_, xor
-from typing import Final, cast
+from typing import Final
 
 from kvservice.commands.base.arguments import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer, level_of_words
 from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import extending
 from kvservice.commands.base.lookup import Text, current_string, expect_bytes, raw_of, read_string, writable_bits
+from kvservice.commands.strings.bits_compiled import combine_into, count_ones
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import STRING
 from kvservice.keyspace.paged_string import PAGED_FROM, PagedString
@@ -24,11 +23,8 @@ from kvservice.keyspace.pausing import paced
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, SizeOf
 from kvservice.state_machine.context import Context
-from persistence.compiled import load
 from replication.feature_level import LEVEL_3
 
-bits_compiled: Final = load("kvservice.commands.strings.bits_compiled")
-"""The compiled loops over long strings; None without compiled modules."""
 OPERATIONS: Final = (b"AND", b"OR", b"XOR")
 OF_FIRST_AND_OTHERS: Final = (b"DIFF", b"DIFF1", b"ANDOR")
 """The operations that combine the first string with the OR of the others."""
@@ -131,13 +127,7 @@ def bitcount(ctx: Context, args: Args) -> Reply:
     expect_bytes(ctx, end - first_byte)
     outside = (raw[first_byte] >> (8 - head)).bit_count() + (raw[end - 1] & ((1 << tail) - 1)).bit_count()
     positions = paced(range(first_byte, end, PIECE_BYTES))
-    return sum([_count_ones(raw[position : min(position + PIECE_BYTES, end)]) for position in positions]) - outside
-
-
-def _count_ones(piece: bytes | bytearray) -> int:
-    if bits_compiled is not None:
-        return cast(int, bits_compiled.count_ones(piece))
-    return int.from_bytes(piece, "little").bit_count()
+    return sum([count_ones(raw[position : min(position + PIECE_BYTES, end)]) for position in positions]) - outside
 
 
 def blot_out(piece: bytearray, index: int, mask: int, bit: int) -> None:
@@ -249,7 +239,7 @@ def _combined_pieces(operation: bytes, sources: list[Text], size: int) -> Iterat
 
 
 def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> bytearray:
-    """Combine pieces of strings bit by bit. With little-endian integers, shorter ones need no padding."""
+    """Combine pieces of strings bit by bit. Shorter ones count as padded with zeros."""
     if operation in OF_FIRST_AND_OTHERS:
         first, others = sources[0], combined(b"OR", sources[1:], size)
         shared = combined(b"AND", [first, others], size)
@@ -265,10 +255,7 @@ def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> b
         return bytearray((seen ^ repeated).to_bytes(size, "little"))
     if operation == b"NOT":
         operation, sources = b"XOR", [ONES[:size], sources[0]]
-    if bits_compiled is not None:
-        result = bytearray(sources[0]).ljust(size, b"\0")
-        for source in sources[1:]:
-            bits_compiled.combine_into(result, source, OPERATIONS.index(operation))
-        return result
-    numbers = (int.from_bytes(source, "little") for source in sources)
-    return bytearray(reduce((and_, or_, xor)[OPERATIONS.index(operation)], numbers).to_bytes(size, "little"))
+    result = bytearray(sources[0]).ljust(size, b"\0")
+    for source in sources[1:]:
+        combine_into(result, source, OPERATIONS.index(operation))
+    return result

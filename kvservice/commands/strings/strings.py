@@ -44,12 +44,10 @@ from kvservice.keyspace.pausing import each, pieces
 from kvservice.keyspace.values import STRING_TYPES, Value, compact
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import MANY_ARGUMENTS, Args
+from kvservice.state_machine import fast_path
 from kvservice.state_machine.context import Context
-from persistence.compiled import load
 from replication.feature_level import LEVEL_3
 
-fast_path: Final = load("kvservice.state_machine.fast_path")
-"""The compiled loops over a database; None without compiled modules."""
 _OF_PART: Final = "O(N) where N is the number of bytes returned"
 _BAD_NUMKEYS: Final = "invalid numkeys value"
 
@@ -300,7 +298,7 @@ def mset(ctx: Context, args: Args) -> Reply:
 def _set_pairs(ctx: Context, args: Args) -> None:
     for texts in pieces(args[1:], together=2):
         # The compiled loop cannot work on the stand-in of a speculation.
-        if fast_path is not None and type(ctx.db) is Database:
+        if type(ctx.db) is Database:
             # It takes SET commands; the first of each three stands for the name.
             fast_path.set_all(ctx.db, list(zip(texts, texts[::2], texts[1::2], strict=False)))
         else:

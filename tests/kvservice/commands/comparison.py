@@ -11,7 +11,6 @@ from typing import NamedTuple
 
 from kvservice.commands.generic.dump import restored
 from kvservice.keyspace.encoding_limits import EncodingLimits
-from kvservice.rdb.lzf import compress, no_compression
 from kvservice.structures import Hash, List, Set, SortedSet, Stream
 from kvservice.structures.streams import entries_among
 from tests.harness.oracle import Conversation
@@ -142,16 +141,6 @@ KNOWN_DIFFERENCES = [
             [word.upper() for word in command[:2]] == [b"OBJECT", b"IDLETIME"]
             and ours[:1] == theirs[:1] == b":"
             and int(ours[1:]) >= 0
-        ),
-    ),
-    Difference(
-        "only the compiled module compresses; both payloads stand for the same value",
-        lambda command, ours, theirs: (
-            compress is no_compression
-            and command[0].upper() == b"DUMP"
-            and ours[:1] == theirs[:1] == b"$"
-            and b"$-1\r\n" not in (ours, theirs)
-            and contents_of(ours) == contents_of(theirs)
         ),
     ),
     Difference(

@@ -1,8 +1,4 @@
-"""Somebody who listens to all that happens to keys, and a story in which every command happens.
-
-Run as a program, it prints what was heard of generated calls: with the compiled modules or without, as the environment
-says.
-"""
+"""Somebody who listens to all that happens to keys, and a story in which every command happens."""
 
 from __future__ import annotations
 
@@ -17,7 +13,6 @@ from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.strategies import ARGUMENTS, STORES, pool_of, stores
 
 START_MS = 1_700_000_000_000
-SEED = 24
 Heard = tuple[bytes, bytes]
 """Channel and message."""
 
@@ -72,25 +67,3 @@ def conversation(seed: int, length: int) -> list[list[bytes]]:
     calls = [rng.choice(stored if rng.random() < 0.3 else pool_of(rng.choice(names))) for _ in range(length)]
     # What is long past expires at once, whoever asks.
     return [call for call in calls if call[0].upper() != b"SELECT"]
-
-
-def main() -> None:
-    """Print what is heard of entries with several commands each."""
-    hearing = Hearing()
-    calls = [call for call in conversation(SEED, 3000) if call[0].upper() not in (b"FLUSHALL", b"FLUSHDB", b"SWAPDB")]
-    for at in range(0, len(calls), 5):
-        pairs = [[b"SET", b"plain:%d" % (number % 7), b"%d" % at] for number in range(at, at + 4)]
-        hearing.apply(*pairs, *[call for call in calls[at : at + 5] if _is_whole(call)])
-        hearing.now_ms += 1000
-    for heard in hearing.taken():
-        print(*heard)
-
-
-def _is_whole(call: list[bytes]) -> bool:
-    """Tell whether a call has as many arguments as it may: no other one comes into the log."""
-    spec = TABLE.find(call[0])
-    return spec is not None and spec.arity_min <= len(call) <= spec.arity_max
-
-
-if __name__ == "__main__":
-    main()

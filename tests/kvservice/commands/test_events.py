@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shlex
-import subprocess
-import sys
 from binascii import crc32
 from collections.abc import Iterator
 from random import Random
@@ -19,9 +16,9 @@ from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.events import letters_of
 from kvservice.node.commands.registry import TABLE
 from tests.harness.oracle import Connection, Oracle
-from tests.harness.process import ROOT
 from tests.harness.resp2 import bulk_of, parts_of
 from tests.harness.server_plane import Caller
+from tests.kvservice.commands.general_paths import bypass_replayer
 from tests.kvservice.commands.hearing import Heard, Hearing, conversation
 from tests.kvservice.commands.makers import DATABASES, KEYS
 from tests.kvservice.commands.sorted_set_calls import TEXTS
@@ -145,16 +142,19 @@ def test_every_key_changed_by_write_command_is_reported_to_clients_watching_for_
 
 
 @pytest.mark.slow
-def test_compiled_and_python_builds_emit_same_keyspace_events() -> None:
-    said = [
-        subprocess.run(
-            [sys.executable, "-m", "tests.kvservice.commands.hearing"], cwd=ROOT, capture_output=True, check=True,
-            env={**os.environ, "REDAN_COMPILED": wanted}, timeout=120,
-        ).stdout
-        for wanted in ("yes", "no")
-    ]  # fmt: skip
-    assert said[0] == said[1]
-    assert said[0].count(b"\n") > 3000
+def test_compiled_replay_emits_same_keyspace_events_as_running_commands_one_by_one() -> None:
+    compiled, general = Hearing(), Hearing()
+    bypass_replayer(general.machine)
+    calls = [call for call in conversation(24, 3000) if call[0].upper() not in (b"FLUSHALL", b"FLUSHDB", b"SWAPDB")]
+    # A call with a wrong number of arguments never gets into the log.
+    calls = [call for call in calls if (spec := TABLE.find(call[0])) and spec.arity_min <= len(call) <= spec.arity_max]
+    for at in range(0, len(calls), 5):
+        pairs = [[b"SET", b"plain:%d" % (number % 7), b"%d" % at] for number in range(at, at + 4)]
+        for hearing in (compiled, general):
+            hearing.apply(*pairs, *calls[at : at + 5])
+            hearing.now_ms += 1000
+    assert compiled.heard == general.heard
+    assert len(compiled.heard) > 3000
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import pytest
 
 from kvservice.commands import fast_cases
 from kvservice.commands.base.sliced_reads import LONG_FROM
+from kvservice.commands.fast_cases_compiled import COMMANDS
 from kvservice.keyspace.expiry_times import NEVER_MS
 from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.slots import slot_of
@@ -21,14 +22,10 @@ from kvservice.protocol.name_indexes import PrefixIndex
 from kvservice.protocol.table import CommandTable
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.structures import COLLECTIONS
-from persistence.compiled import load
 from tests.harness.inprocess import InProcess
 from tests.harness.sizes import sized
 
-usual = load("kvservice.commands.fast_cases_compiled")
-pytestmark = pytest.mark.skipif(usual is None, reason="the compiled modules are not built or not wanted here")
-
-FALLBACKS = CommandTable(spec for group in GROUPS for spec in group.specs.values())
+GENERAL = CommandTable(spec for group in GROUPS for spec in group.specs.values())
 ODD = b"0 -1 007 +5 1.5 -0 1e3 nan inf x NX 9223372036854775807 -9223372036854775808 9007199254740993".split()
 FORMS = {
     "string": [
@@ -148,7 +145,7 @@ def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
 def test_commands_in_c_extension_match_python_version_on_random_input(seed: int) -> None:
     """Odd seeds have a watch and blocked clients; from seed 2 on, collections are tiny; seed 4 has keyspace events."""
     rng = random.Random(seed)
-    worlds = InProcess(TABLE), InProcess(FALLBACKS)
+    worlds = InProcess(TABLE), InProcess(GENERAL)
     listeners = Listener(), Listener()
     for world, listener in zip(worlds, listeners, strict=True):
         db = world.databases[0]
@@ -173,7 +170,7 @@ def test_commands_in_c_extension_match_python_version_on_random_input(seed: int)
             notices = listener.changed_keys, list(listener.filled_keys), listener.events
             outcomes.append((encode_resp2(replies), encode_resp3(replies), states, notices))
         assert outcomes[0] == outcomes[1], command
-    assert names >= set(usual.COMMANDS)
+    assert names >= set(COMMANDS)
     assert deadlines_of(worlds[0]) == deadlines_of(worlds[1])
 
 
@@ -195,7 +192,7 @@ def test_c_extension_stores_any_key_in_correct_hash_slot() -> None:
 
 
 def test_sadd_of_existing_member_converts_listpack_when_entry_limit_is_zero() -> None:
-    for world in InProcess(TABLE), InProcess(FALLBACKS):
+    for world in InProcess(TABLE), InProcess(GENERAL):
         world.say("SADD s a")
         world.context.tables.of(ClusterSettings).change([b"set-max-listpack-entries", b"0"])
         assert (world.say("SADD s a"), world.say("OBJECT ENCODING s")) == (0, b"hashtable")
@@ -203,7 +200,7 @@ def test_sadd_of_existing_member_converts_listpack_when_entry_limit_is_zero() ->
 
 @pytest.mark.slow
 def test_overwriting_many_keys_with_same_ttl_gives_same_state_in_c_extension_and_python() -> None:
-    worlds = InProcess(TABLE), InProcess(FALLBACKS)
+    worlds = InProcess(TABLE), InProcess(GENERAL)
     for world in worlds:
         for number in range(30_000):
             world.run(b"SET", b"k%d" % (number % 12_000), number, b"EX", 5000 if number % 7 else 9000)
@@ -228,7 +225,7 @@ def test_common_commands_run_in_c_extension_without_falling_back_to_python() -> 
         "zremrangebyrank small 5 9", "zrem small b", "srem t c", "xtrim x MAXLEN ~ 9", "setex s 9 text", "get s",
         "hget h f", "hexists h f", "llen l", "scard t", "zcard z", "zscore z a", "del s h missing", "unlink l",
     ):  # fmt: skip
-        run = usual.COMMANDS[line.split()[0]](lambda _context, args: pytest.fail(f"the fallback ran {args}"))
+        run = COMMANDS[line.split()[0]](lambda _context, args: pytest.fail(f"the general function ran {args}"))
         run(world.context, line.encode().split())
 
 
@@ -236,4 +233,4 @@ def test_declarations_say_which_commands_have_compiled_cases():
     # Otherwise a change of the Python function would seem to have no effect.
     note = re.escape("# Compiled code runs the common cases (commands/fast_cases).")
     sources = "".join(path.read_text(encoding="utf-8") for path in Path(fast_cases.__file__).parent.rglob("*.py"))
-    assert sorted(re.findall(note + r'\n[^"]*"(\w+)', sources)) == sorted(usual.COMMANDS)
+    assert sorted(re.findall(note + r'\n[^"]*"(\w+)', sources)) == sorted(COMMANDS)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.state_machine.machine import fast_path
 from replication.core.messages import EntryKind
 from tests.kvservice.fake_node import FakeNode, resp
 
@@ -43,4 +42,4 @@ def test_set_publishes_keyspace_events_only_for_keys_with_subscribers(
     node.turn()
     messages = b"".join(subscriber.taken())
     assert [key for key in KEYS if key.encode() + b"\r\n" in messages] == heard
-    assert happened == (told if fast_path is not None else KEYS)
+    assert happened == told

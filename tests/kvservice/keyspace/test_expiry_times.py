@@ -1,4 +1,4 @@
-"""The compiled table of expiry times and its fallback behave like a dict, and the compiled one is small."""
+"""The table of expiry times behaves like a dict, and is small."""
 
 from __future__ import annotations
 
@@ -8,12 +8,10 @@ import tracemalloc
 
 import pytest
 
-from kvservice.keyspace import expiry_times
 from kvservice.keyspace.database import Clock, Database
-from kvservice.keyspace.expiry_times import NEVER_MS, DictExpiryTimes, ExpiryTimes
+from kvservice.keyspace.expiry_times import NEVER_MS, ExpiryTimes
 from tests.harness.work import steps_of
 
-pytestmark = pytest.mark.parametrize("kind", dict.fromkeys([ExpiryTimes, DictExpiryTimes]), ids=lambda it: it.__name__)
 EXTREMES = [-(1 << 63), -1, 0, NEVER_MS]
 
 
@@ -31,9 +29,8 @@ def assert_same(table, plain, rng):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("names", [3, 70, 300, 3000])
-def test_table_of_expiry_times_behaves_like_dict_under_random_changes(kind, names, monkeypatch):
-    monkeypatch.setattr(expiry_times, "SEARCHED_KEYS_MAX", 100)
-    rng, table, plain = random.Random(names), kind(), {}
+def test_table_of_expiry_times_behaves_like_dict_under_random_changes(names):
+    rng, table, plain = random.Random(names), ExpiryTimes(), {}
     for step in range(20_000):
         key = b"%d" % rng.randrange(names)
         time_ms = rng.randrange(1000) if step % 500 else rng.choice(EXTREMES)
@@ -57,8 +54,8 @@ def test_table_of_expiry_times_behaves_like_dict_under_random_changes(kind, name
             assert original != table
 
 
-def test_expiry_time_table_raises_for_missing_or_unhashable_key(kind):
-    table = kind()
+def test_expiry_time_table_raises_for_missing_or_unhashable_key():
+    table = ExpiryTimes()
     for act in (table.__getitem__, table.pop):
         with pytest.raises(KeyError):
             act(b"missing")
@@ -66,10 +63,10 @@ def test_expiry_time_table_raises_for_missing_or_unhashable_key(kind):
         table[bytearray(b"key")] = 1
 
 
-def test_table_of_expiry_times_leaks_no_references_to_keys(kind):
+def test_table_of_expiry_times_leaks_no_references_to_keys():
     key, equal = (bytes(bytearray(b"a key")) for _ in range(2))
     before = sys.getrefcount(key), sys.getrefcount(equal)
-    table = kind()
+    table = ExpiryTimes()
     table[key] = 1
     table[equal] = 2
     copy = table.copy()
@@ -80,8 +77,8 @@ def test_table_of_expiry_times_leaks_no_references_to_keys(kind):
     assert (sys.getrefcount(key), sys.getrefcount(equal)) == before
 
 
-def test_expiry_time_table_does_not_grow_under_key_churn(kind):
-    table, sizes = kind(), []
+def test_expiry_time_table_does_not_grow_under_key_churn():
+    table, sizes = ExpiryTimes(), []
     for number in range(40_000):
         table[b"%d" % number] = number
         table.pop(b"%d" % (number - 2000), None)
@@ -89,17 +86,15 @@ def test_expiry_time_table_does_not_grow_under_key_churn(kind):
     assert max(sizes[20_000:]) <= max(sizes[:20_000])
 
 
-def test_large_expiry_time_table_finds_expired_key_without_python_loop(kind):
-    table = kind()
+def test_large_expiry_time_table_finds_expired_key_without_python_loop():
+    table = ExpiryTimes()
     for number in range(10_000):
         table[b"%d" % number] = 10_000 - number
     assert steps_of(lambda: table.due(1, 10)) < 100
 
 
 @pytest.mark.slow
-def test_memory_overhead_per_key_with_ttl_stays_within_limit(kind, monkeypatch):
-    monkeypatch.setattr("kvservice.keyspace.database.ExpiryTimes", kind)
-
+def test_memory_overhead_per_key_with_ttl_stays_within_limit():
     def traced_bytes(store):
         db = Database(0, Clock())
         db.set_until(b"first", b"v", 1)
@@ -114,4 +109,4 @@ def test_memory_overhead_per_key_with_ttl_stays_within_limit(kind, monkeypatch):
 
     with_ttl = traced_bytes(lambda db, key, expiry_ms: db.set_until(key, b"v", expiry_ms))
     without = traced_bytes(lambda db, key, _expiry_ms: db.set(key, b"v"))
-    assert with_ttl - without < (90 if kind is DictExpiryTimes else 26)
+    assert with_ttl - without < 26

@@ -10,7 +10,7 @@ import pytest
 
 from kvservice.commands.generic.many_keys import ManyKeys
 from kvservice.commands.generic.scan import Listing
-from kvservice.keyspace.expiry_times import NEVER_MS, DictExpiryTimes, ExpiryTimes
+from kvservice.keyspace.expiry_times import NEVER_MS, ExpiryTimes
 from kvservice.keyspace.lazy_free import free_slice
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import content_of
@@ -132,9 +132,8 @@ def test_flush_frees_many_expiry_times_in_slices(node):
     assert max(before - after for before, after in pairwise(sizes)) <= SLICE
 
 
-@pytest.mark.parametrize("kind", sorted({ExpiryTimes, DictExpiryTimes}, key=repr))
-def test_expiry_times_of_a_very_large_slot_find_the_same_keys_as_a_search(kind):
-    rng, table, model = Random(1), kind(), {}
+def test_expiry_times_of_a_very_large_slot_find_the_same_keys_as_a_search():
+    rng, table, model = Random(1), ExpiryTimes(), {}
     for now_ms in range(0, 6000, 100):
         for _ in range(1000):
             key = b"%d" % rng.randrange(40_000)

@@ -20,7 +20,7 @@ ROOT = Path(__file__).resolve().parents[3]
 KEYS = 200_000
 
 
-@pytest.mark.timeout(330)  # Without compiled modules, beside other work.
+@pytest.mark.timeout(330)
 @pytest.mark.parametrize("workload", WORKLOADS)
 @pytest.mark.slow
 def test_memory_accounting_is_within_15_percent_of_process_growth(workload: str) -> None:
@@ -132,9 +132,10 @@ def test_slot_dicts_are_measured_again_after_many_new_keys_but_not_after_each_fe
     assert meter.overhead_bytes == 0
 
 
-def test_compiled_search_for_slots_in_use_matches_the_fallback(ours) -> None:
+def test_slots_in_use_are_those_with_a_table_of_their_own(ours) -> None:
     for number in range(3_000):
         ours.run(b"SET", b"%d" % number, b"1", *[b"EX", b"100"] * (number % 3 == 0))
     db = ours.databases[0]
     for slot_range, (tables, unused) in product(range(16), ((db.values, memory.EMPTY_SLOT), (db.expires, None))):
-        assert memory.slots_in_use(tables, slot_range, unused) == memory._slots_in_use(tables, slot_range, unused) != []
+        slots = range(slot_range * SLOTS_PER_RANGE, (slot_range + 1) * SLOTS_PER_RANGE)
+        assert memory.slots_in_use(tables, slot_range, unused) == [at for at in slots if tables[at] is not unused] != []

@@ -24,7 +24,6 @@ from tests.kvservice.rdb.test_values import ziplist_of
 
 LIMITS = EncodingLimits({})
 SLACK_BYTES = 16 * 1024
-compiled_only = pytest.mark.skipif(footprint._compiled is None, reason="the fallback's estimate is rough")
 SHAPES = {
     "numbers": [b"%d" % number for number in range(3000)],
     "words": [b"member:%d" % number for number in range(3000)],
@@ -88,7 +87,6 @@ def test_every_type_that_can_be_read_has_a_layout_and_an_example():
     assert LAYOUTS.keys() == VALUES.keys() == {types.STRING, types.MODULE, *bodies_of([b"a"])}
 
 
-@compiled_only
 @pytest.mark.parametrize("shape", SHAPES)
 def test_estimate_covers_the_memory_for_reading_each_type(shape):
     for rdb_type, body in bodies_of(SHAPES[shape]).items():
@@ -111,7 +109,6 @@ def test_string_that_an_import_refuses_unexpanded_counts_nothing():
     assert bytes_of_records(b"\0\1k" + encoded_bytes(b"x" * 1_000_000), 1000) < 1000
 
 
-@compiled_only
 def test_estimate_of_an_ordinary_stream_allows_for_compressed_nodes():
     stream = Stream()
     for number in range(20_000):
@@ -120,7 +117,6 @@ def test_estimate_of_an_ordinary_stream_allows_for_compressed_nodes():
     assert stream.cost < bytes_of_collection(payload[0], payload) < 100 * len(stream.entries)
 
 
-@compiled_only
 def test_estimate_covers_unusual_and_damaged_nodes_of_streams():
     random = Random(0)
     for _ in range(300):
@@ -128,9 +124,8 @@ def test_estimate_covers_unusual_and_damaged_nodes_of_streams():
         assert peak_bytes_of(body) <= bytes_of_collection(body[0], body) + SLACK_BYTES
 
 
-@compiled_only
 @pytest.mark.parametrize("shape", SHAPES)
 def test_listpacks_that_are_not_expanded_count_no_less(shape):
     for rdb_type, body in bodies_of(SHAPES[shape]).items():
-        rough = footprint._Meter(body, footprint.Limits(0, expanded_bytes_max=0)).of_value(LAYOUTS[rdb_type])
+        rough = footprint.Meter(body, footprint.Limits(0, expanded_bytes_max=0)).of_value(LAYOUTS[rdb_type])
         assert rough >= collection_of(body, LIMITS).cost, rdb_type

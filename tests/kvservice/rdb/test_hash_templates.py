@@ -79,7 +79,6 @@ def test_restore_names_the_unknown_type_of_a_later_version(version, number, name
 
 
 @each_form
-@pytest.mark.skipif(footprint._compiled is None, reason="the fallback's estimate is rough")
 @pytest.mark.parametrize(("name_bytes", "value_bytes"), [(0, 0), (3000, 0), (0, 3000)])
 def test_estimate_covers_the_memory_that_a_hash_with_a_template_takes(form, name_bytes, value_bytes):
     names = [b"f%d%b" % (number, b"x" * name_bytes) for number in range(2000)]

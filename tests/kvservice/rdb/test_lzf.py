@@ -1,10 +1,9 @@
-"""LZF strings: the compiled decoder and the Python fallback read what Redis writes, and reject invalid input."""
+"""LZF strings: what Redis writes is read and written alike, and invalid input is rejected."""
 
 from __future__ import annotations
 
 import json
 import random
-from collections.abc import Callable
 from typing import Final
 
 import pytest
@@ -15,15 +14,13 @@ from kvservice.commands.generic.dump import FOOTER_BYTES, dumped, restored
 from kvservice.errors import RequestError
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.node.commands.registry import TABLE
-from kvservice.rdb.lzf import compress, decompress, decompress_in_python, no_compression
+from kvservice.rdb.lzf import compress, decompress
 from kvservice.rdb.strings import LZF
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
 from tests.harness.sizes import examples
 
-Decompress = Callable[[bytes, int], bytes]
 USUAL: Final = EncodingLimits({})
-DECODERS: Final = pytest.mark.parametrize("decoder", [decompress_in_python, decompress], ids=["python", "installed"])
 NAMES: Final = random.Random(5).choices(["ash", "birch", "chestnut", "dogwood", "elm"], k=20_000)
 TEXTS: Final = {
     "one byte over and over": b"a" * 100_000,
@@ -42,54 +39,67 @@ def compressed_of(payload: bytes) -> bytes:
     return payload[sizes:-FOOTER_BYTES]
 
 
-@DECODERS
 @pytest.mark.parametrize("name", TEXTS)
-def test_lzf_decoders_read_strings_compressed_by_redis(name: str, decoder: Decompress, oracle: Oracle) -> None:
+def test_lzf_decoder_reads_strings_compressed_by_redis(name: str, oracle: Oracle) -> None:
     text = TEXTS[name]
     *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"]])
-    assert decoder(compressed_of(bulk_of(payload)), len(text)) == text
+    assert decompress(compressed_of(bulk_of(payload)), len(text)) == text
     assert restored(bulk_of(payload), USUAL) == text
 
 
-@DECODERS
-def test_lzf_decoders_read_16_megabyte_value(decoder: Decompress, oracle: Oracle) -> None:
+def test_lzf_decoder_reads_16_megabyte_value(oracle: Oracle) -> None:
     text = (b"%016d" % 7 * 15 + random.Random(8).randbytes(16)) * (1 << 16)
     *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"], [b"FLUSHALL"]])[:2]
     assert len(text) == 16 << 20
-    assert decoder(compressed_of(bulk_of(payload)), len(text)) == text
+    assert decompress(compressed_of(bulk_of(payload)), len(text)) == text
 
 
 @settings(max_examples=examples(300))
 @given(text=st.text("ab", max_size=600).map(str.encode) | st.binary(max_size=100))
-def test_lzf_compression_round_trips_through_compiled_and_python_decoders(text: bytes) -> None:
+def test_lzf_compression_round_trips(text: bytes) -> None:
     packed = compress(text)
     if packed is not None:
         assert len(packed) <= len(text) - 4
-        assert decompress(packed, len(text)) == decompress_in_python(packed, len(text)) == text
+        assert decompress(packed, len(text)) == plainly_decompressed(packed) == text
+
+
+def plainly_decompressed(packed: bytes) -> bytes | None:
+    """Follow the format byte by byte; return None if a token is cut short or refers to nothing."""
+    text, left = bytearray(), list(packed)
+    try:
+        while left:
+            first = left.pop(0)
+            if first < 32:
+                text += bytes(left.pop(0) for _ in range(first + 1))
+                continue
+            count = (first >> 5) + 2 + (left.pop(0) if first >> 5 == 7 else 0)
+            distance = (first & 31) * 256 + left.pop(0) + 1
+            for _ in range(count):
+                text.append(text[-distance])
+    except IndexError:
+        return None
+    return bytes(text)
 
 
 @settings(max_examples=examples(500))
 @given(packed=st.binary(max_size=24), size=st.integers(1, 80))
-def test_compiled_and_python_lzf_decoders_agree_on_random_input(packed: bytes, size: int) -> None:
-    def outcome(decoder: Decompress) -> bytes | None:
-        try:
-            return decoder(packed, size)
-        except ValueError:
-            return None
+def test_lzf_decoder_accepts_random_input_only_if_it_is_valid_and_has_the_declared_size(
+    packed: bytes, size: int
+) -> None:
+    expected = plainly_decompressed(packed)
+    if expected:
+        assert decompress(packed, len(expected)) == expected
+    if expected is None or len(expected) != size:
+        with pytest.raises(ValueError, match=r"LZF|declared size"):
+            decompress(packed, size)
 
-    text = outcome(decompress)
-    assert text == outcome(decompress_in_python)
-    assert text is None or len(text) == size
 
-
-@DECODERS
-def test_lzf_decoders_reject_output_longer_than_declared_size(decoder: Decompress) -> None:
+def test_lzf_decoder_rejects_output_longer_than_declared_size() -> None:
     endless = b"\x00a" + b"\xe0\xff\x00" * 5_000_000
     with pytest.raises(ValueError, match=r"out of bounds|declared size"):
-        decoder(endless, 1000)
+        decompress(endless, 1000)
 
 
-@pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")
 def test_dump_compresses_strings_to_same_bytes_as_redis(oracle: Oracle) -> None:
     rng = random.Random(9)
     texts = [*TEXTS.values()]
@@ -100,10 +110,6 @@ def test_dump_compresses_strings_to_same_bytes_as_redis(oracle: Oracle) -> None:
     replies = oracle.send([command for text in texts for command in ([b"SET", b"key", text], [b"DUMP", b"key"])])
     for text, reply in zip(texts, replies[1::2], strict=True):
         assert dumped(text, USUAL) == bulk_of(reply)
-
-
-def test_python_fallback_for_lzf_does_not_compress() -> None:
-    assert no_compression(b"a" * 1000) is None
 
 
 def test_restore_rejects_payload_that_decompresses_beyond_value_size_limit(oracle: Oracle) -> None:

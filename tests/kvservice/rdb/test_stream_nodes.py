@@ -1,21 +1,22 @@
-"""The compiled reader of a stream's nodes accepts, refuses and stores the same as the Python fallback."""
+"""The compiled reader of a stream's nodes accepts, refuses and stores the same as the general one."""
 
 from __future__ import annotations
 
 from random import Random
+from struct import Struct
 from typing import Any
 
 import pytest
 
 from kvservice.rdb import streams
-from kvservice.rdb.listpack import END, HEADER, listpack_of
-from kvservice.rdb.streams import DELETED, SAME_FIELDS, node_in_python, node_of, stream_of, stream_pieces
+from kvservice.rdb.listpack import listpack_of
+from kvservice.rdb.streams import DELETED, SAME_FIELDS, any_node, node_of, stream_of, stream_pieces
 from kvservice.rdb.strings import BadPayload
 from tests.harness.inprocess import InProcess
 from tests.harness.sizes import sized
 
-needs_compiled = pytest.mark.skipif(streams._compiled is None, reason="the compiled module is not built")
-
+HEADER, END = Struct("<IH"), 0xFF
+"""What a listpack begins and ends with."""
 FIRST_IDS = (0, 1 << 64, 5 << 64 | 7, (1 << 64) - 2, 1 << 127, (1 << 128) - 3)
 TEXTS = (b"", b"f", b"g", b"0", b"-1", b"127", b"4096", b"007", b"%d" % (1 << 63), b"x" * 64, b"y" * 256, b"z" * 4096)
 LIMITS = [b"%d" % (sign * (1 << bits) + step) for sign in (1, -1) for bits in (31, 62, 63, 64) for step in (-1, 0)]
@@ -64,7 +65,6 @@ def outcome(read: Any, first_id: int, listpack: bytes, is_strict: bool) -> tuple
     return node.ids, node.values, node.kept, node.content_digest()
 
 
-@needs_compiled
 @pytest.mark.parametrize("is_strict", [False, True])
 def test_compiled_and_python_readers_agree_on_random_and_damaged_stream_nodes(is_strict: bool) -> None:
     random = Random(is_strict)
@@ -72,19 +72,18 @@ def test_compiled_and_python_readers_agree_on_random_and_damaged_stream_nodes(is
     rounds = sized(1000, 4000)
     for _ in range(rounds):
         case = (random.choice(FIRST_IDS), damaged_listpack(random), is_strict)
-        expected = outcome(node_in_python, *case)
+        expected = outcome(any_node, *case)
         assert outcome(node_of, *case) == expected, case
         accepted += expected is not None
     assert rounds // 10 < accepted < rounds * 9 // 10
 
 
-@needs_compiled
 def test_stream_nodes_with_deleted_entries_and_differing_fields_are_read_by_compiled_code() -> None:
     random = Random(1)
     for _ in range(200):
         elements = random_elements(random)
         has_live_entries = elements[0] != b"0"
-        assert (streams._compiled.stream_node(5 << 64 | 7, listpack_of(elements)) is not None) == has_live_entries
+        assert (streams.stream_node(5 << 64 | 7, listpack_of(elements)) is not None) == has_live_entries
 
 
 @pytest.mark.parametrize("element", [b"\x01", b"\xc0\x01", b"\xf4\x01" + bytes(7), b"\x811"])
@@ -99,13 +98,12 @@ def test_size_of_restored_stream_node_does_not_depend_on_how_its_numbers_were_en
     assert node_of(1, listpack, is_strict=True).size == len(listpack_of(elements))
 
 
-@needs_compiled
 def test_stream_restored_by_compiled_code_has_the_same_nodes_and_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     server = InProcess()
     server.send([[b"XADD", b"s", b"%d" % (n + 1), b"field%d" % (n % 3), b"%d" % n] for n in range(450)])
     body = b"".join(stream_pieces(server.databases[0].get(b"s")))
     compiled = stream_of(body, 3)
-    monkeypatch.setattr(streams, "_compiled", None)
+    monkeypatch.setattr(streams, "stream_node", lambda *_node: None)
     plain = stream_of(body, 3)
     assert compiled.items() == plain.items()
     assert [node.kept for node in compiled.entries.nodes()] == [node.kept for node in plain.entries.nodes()]

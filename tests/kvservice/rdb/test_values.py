@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import chain
-from struct import pack
+from math import isnan
+from struct import pack, unpack
 from typing import Any, NamedTuple
 
 import pytest
@@ -12,27 +14,22 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvservice.commands.generic.dump import FOOTER_BYTES, payload_of
+from kvservice.rdb.compiled import listpack_from
 from kvservice.rdb.listpack import (
     intset_of,
-    listpack_from,
-    listpack_from_in_python,
     listpack_of,
     numbers_of_intset,
     texts_of_listpack,
-    texts_of_listpack_in_python,
 )
-from kvservice.rdb.lzf import compress, no_compression
 from kvservice.rdb.strings import (
     BadPayload,
+    bytes_at,
     encoded_scored,
-    encoded_scored_in_python,
     encoded_string,
     encoded_strings,
-    encoded_strings_in_python,
     scored_at,
-    scored_at_in_python,
+    string_at,
     strings_at,
-    strings_at_in_python,
 )
 from kvservice.rdb.values import READERS, Items, reader_of
 from tests.harness.oracle import Oracle
@@ -164,24 +161,49 @@ def outcome(read: Callable[..., object], *args: object) -> object:
         return None
 
 
+def one_by_one(body: bytes, at: int, count: int, *, has_scores: bool) -> tuple[list[Any], int]:
+    """Do what ``strings_at`` and ``scored_at`` do, with the reader of single strings."""
+    found: list[Any] = []
+    for _ in range(count):
+        text, at = string_at(body, at)
+        if has_scores:
+            [score], at = unpack("<d", bytes_at(body, at, 8)), at + 8
+            if isnan(score):
+                raise BadPayload
+        found.append((text, score) if has_scores else text)
+    return found, at
+
+
 @pytest.mark.slow
 @settings(max_examples=examples(500))
 @given(elements=st.lists(texts, min_size=1, max_size=6), at=st.integers(0, 500), byte=st.integers(0, 255))
-def test_compiled_and_python_rdb_codecs_give_same_results(elements: list[bytes], at: int, byte: int) -> None:
+def test_many_rdb_strings_are_written_and_read_like_single_ones(elements: list[bytes], at: int, byte: int) -> None:
     scored = [(element, len(element) / 7) for element in elements]
-    assert listpack_from(elements, 0, 100, 5) == listpack_from_in_python(elements, 0, 100, 5)
-    if compress is not no_compression:
-        assert encoded_strings(elements) == encoded_strings_in_python(elements)
-        assert encoded_scored(scored) == encoded_scored_in_python(scored)
-    for encoded, count, read, fallback in (
-        (listpack_of(elements), (), texts_of_listpack, texts_of_listpack_in_python),
-        (encoded_strings(elements), (0, len(elements)), strings_at, strings_at_in_python),
-        (encoded_scored(scored), (0, len(elements)), scored_at, scored_at_in_python),
-    ):
+    assert encoded_strings(elements) == b"".join(map(encoded_string, elements))
+    assert encoded_scored(scored) == b"".join(encoded_string(text) + pack("<d", score) for text, score in scored)
+    for items, encode, read in ((elements, encoded_strings, strings_at), (scored, encoded_scored, scored_at)):
+        encoded = encode(items)
+        assert read(encoded, 0, len(items)) == (items, len(encoded))
         damaged = bytearray(encoded)
         damaged[at % len(encoded)] = byte
-        assert outcome(read, encoded, *count) is not None
-        assert outcome(read, bytes(damaged), *count) == outcome(fallback, bytes(damaged), *count)
+        expected = outcome(partial(one_by_one, has_scores=items is scored), bytes(damaged), 0, len(items))
+        assert outcome(read, bytes(damaged), 0, len(items)) == expected
+
+
+@settings(max_examples=examples(200))
+@given(elements=st.lists(texts, min_size=1, max_size=6), flipped=st.integers(1, 255))
+def test_listpack_round_trips_and_is_rejected_with_wrong_size_count_backlen_or_end(
+    elements: list[bytes], flipped: int
+) -> None:
+    packed = listpack_of(elements)
+    assert texts_of_listpack(packed) == elements
+    node, end = listpack_from(elements, 0, 100, 5)
+    fitting = [n for n in range(1, len(elements)) if n < 5 and len(listpack_of(elements[:n]) + elements[n]) + 8 <= 100]
+    assert end == min({*range(1, 7)} - {*fitting})
+    assert node == listpack_of(elements[:end])
+    backlens = [len(listpack_of(elements[: n + 1])) - 2 for n in range(len(elements))]
+    for at in (*range(6), *backlens, len(packed) - 1):
+        assert outcome(texts_of_listpack, packed[:at] + bytes([packed[at] ^ flipped]) + packed[at + 1 :]) is None
 
 
 @pytest.mark.parametrize(

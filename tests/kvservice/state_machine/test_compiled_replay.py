@@ -8,14 +8,13 @@ import pytest
 
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
-from kvservice.state_machine.machine import Machine, fast_path
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.registry import TABLE_FORMATS, FeatureLevel
 from replication.feature_level import LEVEL_3, NEWEST_LEVEL, OLDEST_LEVEL
 from tests.harness.sizes import sized
+from tests.kvservice.commands.general_paths import bypass_replayer
 from tests.kvservice.state_machine.log_entries import Entries, words
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed, keys_of
-
-pytestmark = pytest.mark.skipif(fast_path is None, reason="the compiled modules are not built or not wanted here")
 
 
 def at_level(level):
@@ -43,7 +42,7 @@ def replayed(observed, stamp_ms, commands):
 def compare(called, compiled, stamp_ms, commands):
     if called.machine.level < LEVEL_3:
         # Older entries replay as released, which is not always as their commands run one by one.
-        called.machine._replayer = None
+        bypass_replayer(called.machine)
         expected = replayed(called, stamp_ms, commands)
     else:
         expected = called.apply(stamp_ms, commands)[1]

@@ -1,4 +1,4 @@
-"""The compiled database loops and their Python fallbacks give the same replies, state, counters and snapshots."""
+"""The compiled database loops and the methods of Database give the same replies, state, counters and snapshots."""
 
 from __future__ import annotations
 
@@ -13,12 +13,9 @@ from kvservice.keyspace.values import compact
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.name_indexes import PrefixIndex
+from kvservice.state_machine import fast_path
 from kvservice.state_machine.machine import Machine
-from persistence.compiled import load
 from tests.harness.sizes import sized
-
-plain = load("kvservice.state_machine.fast_path")
-pytestmark = pytest.mark.skipif(plain is None, reason="the compiled modules are not built or not wanted here")
 
 NUMBERS = [0, 7, -1, 10**18, -(10**18), 2**63 - 1, -(2**63), 2**63, -(2**63) - 1, 2**64, 10**19, 10**20]
 TEXTS = [b"", b"-", b"-0", b"007", b"+5", b" 5", b"5 ", b"1.0", b"\r\n", *[b"%d" % number for number in NUMBERS]]
@@ -78,26 +75,26 @@ def test_set_commands_leave_same_data_and_counters_in_c_extension_and_python(see
     rng = random.Random(seed)
     machine = Machine(TABLE, 1, random.Random)
     machine.begin_entry(1, 1, 1000, b"")
-    ours, fallback = machine.databases[0], Database(0, machine.clock)
+    ours, general = machine.databases[0], Database(0, machine.clock)
     for turn in range(500):
         commands = [[b"SET", some_key(rng), some_text(rng)] for _ in range(rng.randrange(1, 150))]
         if turn % 20 == 0:
-            for db in (ours, fallback):
+            for db in (ours, general):
                 for _name, key, _text in commands[:5]:
                     if db.get(key) is not None:
                         db.set_expiry(key, 2000)
                 db.delete(commands[-1][1])
                 db.put(b"k1", bytearray(b"grown"))
-        ours.saver, fallback.saver = (Saver(ours), Saver(fallback)) if turn % 3 == 0 else (None, None)
+        ours.saver, general.saver = (Saver(ours), Saver(general)) if turn % 3 == 0 else (None, None)
         if way == "replay":
             machine.replay(encode_commands(commands))
         else:
-            plain.set_all(ours, commands)
-        set_each(fallback, commands)
-        assert accounts(ours) == accounts(fallback)
+            fast_path.set_all(ours, commands)
+        set_each(general, commands)
+        assert accounts(ours) == accounts(general)
         if turn % 3 == 0:
-            assert ours.saver.kept == fallback.saver.kept
-    assert has_same_values(ours, fallback)
+            assert ours.saver.kept == general.saver.kept
+    assert has_same_values(ours, general)
     assert len(ours.large_slots) == 1
 
 
@@ -107,29 +104,29 @@ def test_deletes_leave_same_data_counters_and_ttls_in_c_extension_and_python(see
     rng = random.Random(seed)
     clock = Clock()
     clock.now_ms = clock.stamp_ms = 1000
-    ours, fallback = Database(0, clock), Database(0, clock)
+    ours, general = Database(0, clock), Database(0, clock)
     for turn in range(12):
         clock.now_ms = clock.stamp_ms = 1000 + turn
         commands = [[b"SET", some_key(rng), some_text(rng)] for _ in range(1000)]
         due = {key: clock.now_ms + rng.choice([20, 10**6, 10**9]) for _name, key, _text in commands[::3]}
-        ours.saver, fallback.saver = (Saver(ours), Saver(fallback)) if turn % 3 == 0 else (None, None)
-        for db in (ours, fallback):
+        ours.saver, general.saver = (Saver(ours), Saver(general)) if turn % 3 == 0 else (None, None)
+        for db in (ours, general):
             set_each(db, commands)
             for key, deadline_ms in due.items():
                 db.set_expiry(key, deadline_ms)
             db.put(b"k1", bytearray(b"grown"))
         keys = [some_key(rng) for _ in range(rng.choice([3, 3000]))]
         if turn % 2:
-            assert plain.delete_all(ours, keys) == fallback.delete_all(keys)
+            assert fast_path.delete_all(ours, keys) == general.delete_all(keys)
         else:
-            plain.set_all(ours, [[b"SET", key, b"x"] for key in keys])
-            set_each(fallback, [[b"SET", key, b"x"] for key in keys])
-        assert accounts(ours) == accounts(fallback)
-        assert ours.changes == fallback.changes
+            fast_path.set_all(ours, [[b"SET", key, b"x"] for key in keys])
+            set_each(general, [[b"SET", key, b"x"] for key in keys])
+        assert accounts(ours) == accounts(general)
+        assert ours.changes == general.changes
         if turn % 3 == 0:
-            assert ours.saver.kept == fallback.saver.kept
-    assert has_same_values(ours, fallback)
-    assert sorted(ours.expiry.passed(10**12, 10**6)) == sorted(fallback.expiry.passed(10**12, 10**6))
+            assert ours.saver.kept == general.saver.kept
+    assert has_same_values(ours, general)
+    assert sorted(ours.expiry.passed(10**12, 10**6)) == sorted(general.expiry.passed(10**12, 10**6))
 
 
 class Watch:
@@ -152,15 +149,15 @@ def test_writes_in_c_extension_notify_watcher_only_for_watched_keys_and_prefixes
     db.set(b"{t}first", b"v")
     db.saver = db.watches = watch = Watch()
     keys = [b"{t}watched", b"{t}watched too", b"{t}under:1", b"{t}under", b"{t}other"]
-    plain.set_all(db, [[b"SET", key, b"v"] for key in keys])
+    fast_path.set_all(db, [[b"SET", key, b"v"] for key in keys])
     assert watch.told == {b"{t}watched", b"{t}under:1"}
     watch.told.clear()
-    assert plain.delete_all(db, keys) == len(keys)
+    assert fast_path.delete_all(db, keys) == len(keys)
     assert watch.told == {b"{t}watched", b"{t}under:1"}
 
 
-def test_compiled_slot_hash_matches_python_fallback() -> None:
+def test_compiled_slot_hash_matches_that_of_the_keyspace() -> None:
     rng = random.Random(2)
     for _ in range(2000):
         key = bytes(rng.choices(b"ab{}\0\xff", k=rng.randrange(12)))
-        assert plain.slot_of(key) == slot_of(key)
+        assert fast_path.slot_of(key) == slot_of(key)

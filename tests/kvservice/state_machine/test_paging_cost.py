@@ -17,7 +17,7 @@ from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine import debug_digest, parcels
 from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, SnapshotSlot
 from kvservice.state_machine.tables.leases import LeaseTable
-from kvservice.structures import COLLECTIONS, fallback, paging, runs, streams
+from kvservice.structures import COLLECTIONS, List, paging, streams
 from replication.feature_level import LEVEL_4, NEWEST_LEVEL
 from tests.harness.inprocess import START_MS, InProcess
 from tests.harness.work import steps_of
@@ -89,26 +89,28 @@ def test_snapshot_encodes_each_oversized_stream_entry_only_once(monkeypatch) -> 
 
 
 def test_paging_through_list_never_seeks_far_from_its_head(monkeypatch) -> None:
-    """The compiled list walks over its blocks to find a position."""
-    positions, items = [], fallback.List.items
-    monkeypatch.setattr(paging, "List", fallback.List)
-    monkeypatch.setattr(fallback.List, "items", lambda *call: positions.append(call[1]) or items(*call))
-    value, texts = fallback.List(), [b"%d" % number for number in range(5 * PAGE * paging.LIST_PAGES + 1)]
+    """A list walks over its blocks to find a position."""
+    positions = []
+
+    class WatchedList:
+        def __init__(self, inner: List) -> None:
+            self.inner, self.drop = inner, inner.drop
+
+        def __len__(self) -> int:
+            return len(self.inner)
+
+        def copy(self) -> WatchedList:
+            return WatchedList(self.inner.copy())
+
+        def items(self, first: int, count: int) -> list[bytes]:
+            positions.append(first)
+            return self.inner.items(first, count)
+
+    monkeypatch.setattr(paging, "List", WatchedList)
+    value, texts = List(), [b"%d" % number for number in range(5 * PAGE * paging.LIST_PAGES + 1)]
     value.extend(texts)
-    assert [*chain.from_iterable(paging.pages_of(value, PAGE))] == texts == items(value)
+    assert [*chain.from_iterable(paging.pages_of(WatchedList(value), PAGE))] == texts == value.items()
     assert max(positions) < PAGE * paging.LIST_PAGES
-
-
-@pytest.mark.parametrize("order", [iter, reversed])
-def test_paging_through_python_fallback_list_takes_linear_work(order, monkeypatch) -> None:
-    monkeypatch.setattr(runs, "FULL", PAGE)
-
-    def work(count: int) -> int:
-        value = fallback.List()
-        value.extend([b"x"] * count)
-        return steps_of(lambda: [value.items(first, PAGE) for first in order(range(0, count, PAGE))])
-
-    assert work(1600) < 5 * work(400)
 
 
 def test_freeing_stream_with_many_groups_takes_linear_work() -> None:

@@ -1,6 +1,6 @@
 """Blocked clients are served alike on every node, whichever code stores the keys there.
 
-A node that writes a snapshot leaves the compiled fast paths for Python, as a node without a compiler always does.
+A node that writes a snapshot leaves the compiled fast paths for Python.
 """
 
 from itertools import permutations

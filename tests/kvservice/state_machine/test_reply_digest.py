@@ -1,11 +1,10 @@
-"""The compiled module sums up what a write answered as Python does."""
+"""The compiled module sums up what a write answered as the general function does."""
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvservice.protocol.reply import NULL_ARRAY, OK, MapReply, PairsReply, Reply
-from kvservice.state_machine.digest import MASK, Uncounted, _compiled, _sum_of
+from kvservice.state_machine.digest import MASK, Uncounted, _sum_of, hash_of_reply
 
 REPLIES = st.recursive(
     st.binary() | st.integers() | st.sampled_from([None, OK, NULL_ARRAY, 0.5]),
@@ -16,8 +15,6 @@ REPLIES = st.recursive(
 )
 
 
-@pytest.mark.skipif(_compiled is None, reason="the module is not compiled, or not wanted")
 @given(REPLIES)
-def test_compiled_reply_checksum_matches_python_fallback(reply: Reply) -> None:
-    assert _compiled is not None
-    assert _compiled.sum_of(reply, _sum_of) == _sum_of(reply) & MASK
+def test_compiled_reply_checksum_matches_the_general_one(reply: Reply) -> None:
+    assert hash_of_reply(reply) == _sum_of(reply) & MASK

@@ -16,10 +16,8 @@ from kvservice.search.indexes import Indexes
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.tables.indexes import IndexTable
 from kvservice.state_machine.tables.registry import TABLE_FORMATS
-from kvservice.structures import Hash, node_compression
+from kvservice.structures import node_compression
 from tests.harness.inprocess import InProcess
-
-pytestmark = pytest.mark.skipif(gc.is_tracked(Hash()), reason="the Python fallbacks of collections are tracked")
 
 CACHES = (reading._remembered, node_compression.decompressed)
 COUNT = 150

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import gc
 import tracemalloc
+from copy import deepcopy
 from random import Random
 
 import google_crc32c
 import pytest
 
-from kvservice.structures import Hash, List, Set, SortedSet, Stream, fallback
+from kvservice.structures import Hash, List, Set, SortedSet, Stream
 from kvservice.structures.id_map import ALL, FACTOR, UNSUMMED_MAX, Block, DigestedIdMap, blocks_without_digest
-from kvservice.structures.selected import SharedList
+from kvservice.structures.packed import SharedList
 from kvservice.structures.stream_nodes import Node
 from kvservice.structures.streams import Delivery, Group
 from tests.harness.sizes import sized
+from tests.kvservice.structures.models import Rows, list_digest
 
 
 def free(value) -> None:
@@ -75,20 +77,19 @@ def test_large_list_and_its_copies_behave_like_python_lists(seed: int) -> None:
         if len(versions) > 3:
             free(versions.pop(rng.randrange(4))[0])
         assert all(each.items() == its_model for each, its_model in versions)
-    expected = fallback.List()
-    expected.extend(versions[0][1])
-    assert versions[0][0].digest() == expected.digest()
+    assert versions[0][0].digest() == list_digest(versions[0][1])
 
 
 @pytest.mark.slow
-def test_large_sorted_set_and_its_copies_match_python_fallback() -> None:
+def test_large_sorted_set_and_its_copies_match_a_plain_model() -> None:
     rng = Random(1)
-    versions = [(SortedSet(), fallback.SortedSet())]
+    versions = [(SortedSet(), Rows())]
     for each in versions[0]:
-        each.extend([(b"%d" % number, float(number % 999)) for number in range(12_000)])
+        for number in range(12_000):
+            each.put(b"%d" % number, float(number % 999))
     for _ in range(12):
         pair = rng.choice(versions)
-        versions.append((pair[0].copy(), pair[1].copy()))
+        versions.append((pair[0].copy(), deepcopy(pair[1])))
         members = [b"%d" % rng.randrange(20_000) for _ in range(rng.choice([1, 4000]))]
         is_removal = rng.random() < 0.5
         for each in pair:
@@ -98,7 +99,7 @@ def test_large_sorted_set_and_its_copies_match_python_fallback() -> None:
             free(versions.pop(rng.randrange(4))[0])
         for ours, model in versions:
             assert (ours.items(), ours.digest()) == (model.items(), model.digest())
-            assert ours.range(0, ALL) == model.range(0, ALL)
+            assert ours.range(0, ALL) == sorted(model.items(), key=lambda row: row[::-1])
 
 
 def busy_stream(size: int) -> Stream:
@@ -147,12 +148,9 @@ def test_modified_collection_copy_uses_little_memory_and_original_is_cheap_to_fr
     finally:
         tracemalloc.stop()
     assert value.digest() == before != copy.digest()
-    if Hash is not fallback.Hash:
-        # A reference for each block would take 25,000 bytes for the list, and more for the others.
-        assert allocated < (24_000 if kind in (Set, SortedSet, Stream) else 12_000)
-    # The fallback of a stream copies its lists of blocks.
-    if Hash is not fallback.Hash or kind is not Stream:
-        assert not value.free(1000)
+    # A reference for each block would take 25,000 bytes for the list, and more for the others.
+    assert allocated < (24_000 if kind in (Set, SortedSet, Stream) else 12_000)
+    assert not value.free(1000)
     assert len(copy.items()) == len(copy) >= size
 
 

@@ -1,17 +1,14 @@
-"""Lists that change in every way stay like plain ones, compiled and in Python."""
+"""Lists that change in every way stay like plain ones."""
 
 from __future__ import annotations
 
 from random import Random
-from types import ModuleType
 
 import pytest
 
 from kvservice.rdb.listpack import listpack_of
-from kvservice.structures import fallback
-from persistence.compiled import load
+from kvservice.structures import List
 
-BOTH = [module for module in (load("kvservice.structures.packed"), fallback) if module is not None]
 TEXTS = [
     b"", b"0", b"-0", b"7", b"127", b"128", b"-1", b"01", b"-4096", b"4096", b"-4097", b"32767", b"-32769", b"8388607",
     b"-8388609", b"2147483647", b"2147483648", b"9223372036854775807", b"-9223372036854775808", b"9223372036854775808",
@@ -20,12 +17,11 @@ TEXTS = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("module", BOTH, ids=lambda module: module.__name__)
 @pytest.mark.parametrize("seed", range(6))
-def test_list_type_matches_python_list_under_random_operations(module: ModuleType, seed: int) -> None:
+def test_list_type_matches_python_list_under_random_operations(seed: int) -> None:
     rng = Random(seed)
     texts = TEXTS if seed % 2 else TEXTS[:4]
-    ours, plain = module.List(), list[bytes]()
+    ours, plain = List(), list[bytes]()
     copies = []
     for step in range(200):
         left, count = rng.random() < 0.5, rng.choice([0, 1, 2, 5, 70, 700])
@@ -58,7 +54,7 @@ def test_list_type_matches_python_list_under_random_operations(module: ModuleTyp
         assert ours.items() == plain
         if step % 10 == 0:
             assert ours.listpack_bytes() == len(listpack_of(plain))
-    again = module.List()
+    again = List()
     again.extend(plain)
     assert (again.digest(), again.listpack_bytes()) == (ours.digest(), ours.listpack_bytes())
     for copy, expected in copies:

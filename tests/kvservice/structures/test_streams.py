@@ -9,10 +9,11 @@ import msgspec
 import pytest
 
 from kvservice.structures import stream_nodes
+from kvservice.structures.entries_compiled import body_of
 from kvservice.structures.id_map import IdMap
 from kvservice.structures.paging import pages_of
 from kvservice.structures.stream_nodes import CompressedNode
-from kvservice.structures.streams import ID_MAX, Delivery, Group, Stream, body_of, entries_among, texts_in
+from kvservice.structures.streams import ID_MAX, Delivery, Group, Stream, entries_among, texts_in
 
 
 @pytest.mark.parametrize("seed", range(3))

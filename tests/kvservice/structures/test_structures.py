@@ -1,86 +1,29 @@
-"""Each compiled collection and its Python fallback are compared with a simple model under random operations."""
+"""Each collection is compared with a simple model under random operations."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
 from random import Random
-from types import ModuleType
 from typing import Any
 
 import pytest
 
-from kvservice.structures import fallback
-from persistence.compiled import load
+from kvservice.structures import SortedSet, packed
+from tests.kvservice.structures.models import Rows, list_digest
 
-MODULES = [module for module in (fallback, load("kvservice.structures.packed")) if module is not None]
 LONG_TEXTS = [b"x" * 254, b"y" * 255, b"z" * 5000]
 TEXTS = [b"", *LONG_TEXTS, *[b"%d" % number for number in range(6000)]]
 SCORES = [float("-inf"), -1.5, 0.0, 0.5, *map(float, range(1, 40)), float("inf")]
 ALL = 1 << 31
 
 
-class Both:
-    """One collection from each module: every call goes to all of them, and their answers must agree."""
-
-    def __init__(self, each: list[Any]) -> None:
-        self.each = each
-
-    @classmethod
-    def new(cls, name: str) -> Both:
-        return cls([getattr(module, name)() for module in MODULES])
-
-    def __getattr__(self, name: str) -> Callable[..., Any]:
-        def call(*args: object) -> Any:
-            answers = [getattr(one, name)(*args) for one in self.each]
-            assert all(answer == answers[0] for answer in answers), f"{name} answers {answers}"
-            return answers[0]
-
-        return call
-
-    def __len__(self) -> int:
-        lengths = set(map(len, self.each))
-        assert len(lengths) == 1
-        return lengths.pop()
-
-    def copy(self) -> Both:
-        return Both([one.copy() for one in self.each])
-
-    def free(self) -> None:
-        for one in self.each:
-            while one.free(2):
-                pass
+def new(name: str) -> Any:
+    return getattr(packed, name)()
 
 
-class Rows:
-    """The model of a table, and of the order of its members."""
-
-    def __init__(self) -> None:
-        self.keys: list[bytes] = []
-        self.values: dict[bytes, Any] = {}
-
-    def put(self, key: bytes, value: object) -> bool:
-        is_new = key not in self.values
-        self.values[key] = value
-        if is_new:
-            self.keys.append(key)
-        return is_new
-
-    def remove(self, key: bytes) -> bool:
-        if key not in self.values:
-            return False
-        del self.values[key]
-        at = self.keys.index(key)
-        if len(self.keys) <= 16:
-            del self.keys[at]
-        else:
-            last = self.keys.pop()
-            if at < len(self.keys):
-                self.keys[at] = last
-        return True
-
-    def items(self) -> list[tuple[bytes, Any]]:
-        return [(key, self.values[key]) for key in self.keys]
+def free(collection: Any) -> None:
+    while collection.free(2):
+        pass
 
 
 def some_value(rng: Random, name: str) -> tuple[Any, ...]:
@@ -96,7 +39,7 @@ def some_items(name: str, count: int) -> list[Any]:
     return {"Hash": [(text, b"") for text in texts], "SortedSet": [(text, 0.0) for text in texts]}.get(name, texts)
 
 
-def check_table(ours: Both, model: Rows, name: str) -> None:
+def check_table(ours: Any, model: Rows, name: str) -> None:
     """Compare all that a table can be asked."""
     items = model.items() if name != "Set" else model.keys
     assert ours.items() == items
@@ -105,9 +48,9 @@ def check_table(ours: Both, model: Rows, name: str) -> None:
     assert ours.items(len(items), 1) == []
     if items:
         assert ours.at(len(items) - 1) == items[-1]
-    fresh = Both.new(name)
+    fresh = new(name)
     fresh.extend(items)
-    assert fresh.digest() == ours.digest()
+    assert fresh.digest() == ours.digest() == model.digest()
     if name == "SortedSet":
         in_order = sorted(model.items(), key=lambda row: (row[1], row[0]))
         assert ours.range(0, ALL) == in_order
@@ -120,8 +63,8 @@ def check_table(ours: Both, model: Rows, name: str) -> None:
 @pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
 def test_hashes_sets_and_sorted_sets_and_their_copies_match_reference_implementation(name: str, size: int) -> None:
     rng = Random(f"{name} {size}")
-    ours, model = Both.new(name), Rows()
-    copies: list[tuple[Both, list[Any], int]] = []
+    ours, model = new(name), Rows()
+    copies: list[tuple[Any, list[Any], int]] = []
     for step in range(size * 10):
         key = rng.choice(TEXTS[:size])
         if rng.random() < (0.3 if step // (size * 2) % 2 else 0.7):
@@ -140,7 +83,7 @@ def test_hashes_sets_and_sorted_sets_and_their_copies_match_reference_implementa
                 for item in items[::3]:
                     assert copy.remove(item if name == "Set" else item[0])
                 copy.put(b"more", *some_value(rng, name))
-                copy.free()
+                free(copy)
                 check_table(ours, model, name)
 
 
@@ -148,7 +91,7 @@ def test_hashes_sets_and_sorted_sets_and_their_copies_match_reference_implementa
 def test_hashes_sets_and_sorted_sets_support_bulk_put_get_and_remove(count: int) -> None:
     texts = [b"%d" % number for number in range(count)]
     args = [b"COMMAND", b"key", *texts, *texts[:4]]
-    fields, members, scored = map(Both.new, ("Hash", "Set", "SortedSet"))
+    fields, members, scored = map(new, ("Hash", "Set", "SortedSet"))
     assert members.put_all(args, 2) == count
     assert members.put_all(args, 2) == 0
     assert members.items() == texts
@@ -170,7 +113,7 @@ def test_hashes_sets_and_sorted_sets_support_bulk_put_get_and_remove(count: int)
 @pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
 def test_large_hashes_sets_and_sorted_sets_match_reference_implementation(name: str) -> None:
     rng = Random(name)
-    ours, model = Both.new(name), Rows()
+    ours, model = new(name), Rows()
     for key in TEXTS:
         value = some_value(rng, name)
         ours.put(key, *value)
@@ -186,8 +129,8 @@ def test_large_hashes_sets_and_sorted_sets_match_reference_implementation(name: 
 @pytest.mark.parametrize("size", [3, 20, 140, 1500])
 def test_lists_and_their_copies_match_reference_implementation(size: int) -> None:
     rng = Random(size)
-    ours, model = Both.new("List"), list[bytes]()
-    copies: list[tuple[Both, list[bytes], int]] = []
+    ours, model = new("List"), list[bytes]()
+    copies: list[tuple[Any, list[bytes], int]] = []
     for step in range(size * 8):
         text, at = rng.choice(TEXTS[:60]), rng.choice([0, len(model), rng.randrange(len(model) + 1)])
         if len(model) < rng.randrange(size):
@@ -203,16 +146,16 @@ def test_lists_and_their_copies_match_reference_implementation(size: int) -> Non
             assert ours.items() == model
             assert len(ours) == len(model)
             assert ours.items(len(model), 1) == []
-            fresh = Both.new("List")
+            fresh = new("List")
             fresh.extend(model)
-            assert fresh.digest() == ours.digest()
+            assert fresh.digest() == ours.digest() == list_digest(model)
             copies.append((ours.copy(), model.copy(), ours.digest()))
             if len(copies) > 3:
                 copy, items, digest = copies.pop(rng.randrange(4))
                 assert copy.items() == items
                 assert copy.digest() == digest
                 copy.insert(len(items) // 2, b"more")
-                copy.free()
+                free(copy)
                 assert ours.items() == model
 
 
@@ -220,7 +163,7 @@ def test_lists_and_their_copies_match_reference_implementation(size: int) -> Non
 @pytest.mark.parametrize("size", [10, 40, 3000])
 def test_removing_rank_range_from_sorted_set_returns_the_removed_members(size: int) -> None:
     rng = Random(size)
-    ours, model = Both.new("SortedSet"), Rows()
+    ours, model = new("SortedSet"), Rows()
     for key in TEXTS[:size]:
         score = rng.choice(SCORES)
         ours.put(key, score)
@@ -239,7 +182,7 @@ def test_removing_rank_range_from_sorted_set_returns_the_removed_members(size: i
 
 def test_sorted_set_counts_members_that_sort_before_given_score_and_name() -> None:
     for count in (10, 1000):
-        ours = Both.new("SortedSet")
+        ours = new("SortedSet")
         ours.extend([(b"%04d" % number, float(number % 7)) for number in range(count)])
         rows = [(score, member) for member, score in ours.range(0, ALL)]
         for score, member in rows[:: count // 10]:
@@ -251,53 +194,49 @@ def test_sorted_set_counts_members_that_sort_before_given_score_and_name() -> No
 
 @pytest.mark.parametrize("name", ["Hash", "List", "Set", "SortedSet"])
 def test_collection_access_out_of_range_raises_index_error(name: str) -> None:
-    for module in MODULES:
-        ours = getattr(module, name)()
-        for size in (0, 1, 40):
-            ours.extend(some_items(name, size))
-            for position in (-1, len(ours), 1 << 40):
-                with pytest.raises(IndexError):
-                    ours.at(position)
+    ours = new(name)
+    for size in (0, 1, 40):
+        ours.extend(some_items(name, size))
+        for position in (-1, len(ours), 1 << 40):
+            with pytest.raises(IndexError):
+                ours.at(position)
 
 
 @pytest.mark.parametrize("name", ["Hash", "List", "Set", "SortedSet"])
 def test_collection_copy_keeps_encoding_and_memory_cost(name: str) -> None:
-    for module in MODULES:
-        ours = getattr(module, name)()
-        empty = ours.cost
-        ours.extend(some_items(name, 500))
-        ours.encoding = 1
-        copy = ours.copy()
-        assert copy.encoding == 1
-        assert copy.cost == ours.cost > empty + 500
-        copy.encoding = 0
-        assert ours.encoding == 1
+    ours = new(name)
+    empty = ours.cost
+    ours.extend(some_items(name, 500))
+    ours.encoding = 1
+    copy = ours.copy()
+    assert copy.encoding == 1
+    assert copy.cost == ours.cost > empty + 500
+    copy.encoding = 0
+    assert ours.encoding == 1
 
 
 def test_long_strings_are_released_with_last_collection_that_references_them() -> None:
     text = b"w" * 1000
     before = sys.getrefcount(text)
-    for module in MODULES:
-        fields, texts = module.Hash(), module.List()
-        for number in range(100):
-            fields.put(b"%d" % number, text)
-            texts.insert(number // 2, text)
-        fields.put(text, b"")
-        copies = [fields.copy(), texts.copy()]
-        for number in range(50):
-            copies[0].remove(b"%d" % number)
-            copies[0].put(b"%d" % (number + 50), b"short")
-            copies[1].remove(number)
-        assert sys.getrefcount(text) > before + 200
-        while texts.free(1):
-            pass
-        del fields, texts, copies
-        assert sys.getrefcount(text) == before
+    fields, texts = new("Hash"), new("List")
+    for number in range(100):
+        fields.put(b"%d" % number, text)
+        texts.insert(number // 2, text)
+    fields.put(text, b"")
+    copies = [fields.copy(), texts.copy()]
+    for number in range(50):
+        copies[0].remove(b"%d" % number)
+        copies[0].put(b"%d" % (number + 50), b"short")
+        copies[1].remove(number)
+    assert sys.getrefcount(text) > before + 200
+    while texts.free(1):
+        pass
+    del fields, texts, copies
+    assert sys.getrefcount(text) == before
 
 
-@pytest.mark.parametrize("module", MODULES, ids=lambda module: module.__name__)
-def test_sorted_set_copy_stays_valid_after_original_is_freed(module: ModuleType) -> None:
-    members = module.SortedSet()
+def test_sorted_set_copy_stays_valid_after_original_is_freed() -> None:
+    members = SortedSet()
     for number in range(1000):
         members.put(b"%d" % number, float(number))
     for number in range(50):

@@ -10,13 +10,11 @@ import pytest
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
-from kvservice.structures import Hash
 from kvservice.structures.untracked import untracked
 from tests.harness.inprocess import InProcess
 
 KEYS = 6000
 """More than ``LARGE_SLOT_KEYS``."""
-NEEDS_COMPILED = pytest.mark.skipif(gc.is_tracked(Hash()), reason="the Python fallbacks of collections are tracked")
 
 
 def keys_that_the_collector_visits(root: object) -> int:
@@ -44,8 +42,8 @@ def test_garbage_collector_does_not_visit_keys_in_untracked_container():
         "SET key:{} value",
         "SET key:{} value EX 100",
         "SET {{one}}key:{} value",
-        pytest.param("HSET key:{} field value", marks=NEEDS_COMPILED),
-        pytest.param("HSETEX key:{} EX 100 FIELDS 1 field value", marks=NEEDS_COMPILED),
+        "HSET key:{} field value",
+        "HSETEX key:{} EX 100 FIELDS 1 field value",
     ],
 )
 def test_garbage_collector_visits_few_keys_of_database_or_snapshot(ours: InProcess, command):

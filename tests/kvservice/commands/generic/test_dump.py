@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from kvservice.commands.generic.dump import BAD_CHECKSUM, BAD_FORMAT, FOOTER_BYTES
 from kvservice.keyspace.values import STRING_BYTES_MAX
 from kvservice.protocol.reply import ErrorReply, Status
-from kvservice.rdb.lzf import compress, no_compression
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
@@ -97,7 +96,6 @@ def test_dump_of_missing_key_returns_nil(ours: InProcess) -> None:
     assert ours.say("DUMP nothing") is None
 
 
-@pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")
 def test_dump_compresses_repetitive_string(ours: InProcess) -> None:
     assert len(dump_of(ours, b"a" * 10_000)) < 500
 

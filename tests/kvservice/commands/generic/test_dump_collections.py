@@ -24,7 +24,6 @@ from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import ErrorReply, Reply, Status
 from kvservice.rdb.listpack import listpack_of
-from kvservice.rdb.lzf import compress, no_compression
 from kvservice.rdb.strings import encoded_string, encoded_strings
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.structures import Collection, Hash, List, Set, SortedSet, Stream
@@ -34,7 +33,6 @@ from tests.harness.resp2 import bulk_of, parts_of
 from tests.kvservice.commands.generated_collections import NUMBERS, generated
 from tests.kvservice.commands.payloads import RECORDED, Recorded
 
-COMPRESSED = pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")
 USUAL = EncodingLimits({})
 SIZES = [0, 1, 20, 21, 63, 64, 126, 127, 128, 4095, 4096, 8180, 16_377, 16_378, 16_379, 16_380, 16_381, 20_000]
 PLAIN_NODES = "list with a plain large node"
@@ -65,7 +63,6 @@ def test_restored_collection_has_same_encoding_as_in_redis_7_2(case: Recorded, o
             assert ours.say("OBJECT ENCODING k") == case.encoding_after_restore
 
 
-@COMPRESSED
 @pytest.mark.parametrize("case", of_version("7.0.15"), ids=named)
 def test_collection_dump_payloads_are_byte_identical_to_redis_7_0(case: Recorded) -> None:
     if case.same_every_time and case.name not in (PLAIN_NODES, WITH_DELETIONS):
@@ -74,7 +71,6 @@ def test_collection_dump_payloads_are_byte_identical_to_redis_7_0(case: Recorded
         assert dumped(restored(case.payload, limits), limits) == case.payload
 
 
-@COMPRESSED
 def test_list_dump_matches_redis_for_elements_of_every_size(oracle: Oracle) -> None:
     elements = [b"%d" % number for number in NUMBERS] + [b"007", b"-0", b"+1"]
     elements += [random.Random(size).randbytes(size) for size in SIZES]
@@ -91,7 +87,6 @@ def list_of(elements: list[bytes]) -> List:
     return made
 
 
-@COMPRESSED
 @pytest.mark.parametrize("node_size", [-9, -5, -4, -3, -2, -1, 0, 1, 7, 1000])
 def test_list_dump_splits_into_same_quicklist_nodes_as_redis(node_size: int, oracle: Oracle) -> None:
     rng = random.Random(node_size)

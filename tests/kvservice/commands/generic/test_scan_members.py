@@ -8,9 +8,7 @@ from typing import Any
 import pytest
 
 from kvservice.commands.generic.scan_members import in_their_places, page
-from kvservice.structures import Set, SortedSet, fallback
-
-packed = pytest.importorskip("kvservice.structures.packed")
+from kvservice.structures import Set, SortedSet, packed
 
 
 def paged(members: Any, cursor: int, count: int) -> tuple[int, list[Any]]:
@@ -33,7 +31,7 @@ def names_of(items: list[Any]) -> list[bytes]:
 @pytest.mark.parametrize("seed", range(150))
 def test_scan_of_changing_collection_returns_every_member_that_exists_throughout(kind: str, seed: int) -> None:
     rng = random.Random(seed)
-    members = getattr(rng.choice((packed, fallback)), kind)()
+    members = getattr(packed, kind)()
     size = rng.choice((1, 3, 15, 16, 17, 18, 40, 200))
     for number in range(size):
         add(members, b"%d" % number)

@@ -1,4 +1,4 @@
-"""Tests of geo commands: platform-independent distances, compiled and Python code, and the area of a search."""
+"""Tests of geo commands: platform-independent distances, the members in a shape, and the area of a search."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from random import Random
 import pytest
 
 from kvservice.commands.geo import exact, grid
+from kvservice.commands.geo.grid_compiled import found_in
 from kvservice.commands.geo.shapes import EXACT, Shape, box, circle
 from kvservice.keyspace.globe import QUICK, distance_m
 from tests.harness.inprocess import InProcess
-from tests.kvservice.commands.paired_machines import in_python
 
 
 def some_place(rng: Random) -> tuple[float, float]:
@@ -58,15 +58,16 @@ def test_geo_sine_and_cosine_satisfy_pythagorean_identity() -> None:
         assert abs(total - 1) < Fraction(1, 1 << 51)
 
 
-def test_compiled_and_python_geo_search_find_same_members_and_distances() -> None:
-    python = in_python(grid)
+def test_geo_search_finds_the_members_whose_decoded_places_lie_in_the_shape() -> None:
     rng = Random(4)
     found = 0
     for _ in range(300):
         shape = some_shape(rng)
         members = [(b"%d" % at, float(grid.score_of(*some_place(rng)))) for at in range(100)]
-        inside = grid.found_in(shape, members)
-        assert inside == python.found_in(shape, members)
+        inside = found_in(shape, members)
+        places = [(member, score, grid.place_of(score)) for member, score in members]
+        measured = [(shape.distance_m(*place, QUICK), member, score, place) for member, score, place in places]
+        assert inside == [each for each in measured if each[0] is not None]
         found += len(inside)
     assert found > 1000
 
@@ -85,7 +86,7 @@ def test_geosearch_examines_only_members_of_nearby_cells(ours: InProcess, monkey
     def counted(shape: Shape, members: list[tuple[bytes, float]]) -> list[grid.Found]:
         nonlocal looked_at
         looked_at += len(members)
-        return grid.found_in(shape, members)
+        return found_in(shape, members)
 
     rng = Random(6)
     for at in range(10_000):
@@ -108,4 +109,4 @@ def test_geo_search_of_nearby_cells_finds_same_members_as_full_scan() -> None:
         ranges = list(grid.ranges_around(shape, QUICK))
         near = [(name, score) for score, name in members if any(first <= score < last for first, last in ranges)]
         everybody = [(name, score) for score, name in members]
-        assert sorted(grid.found_in(shape, near)) == sorted(grid.found_in(shape, everybody))
+        assert sorted(found_in(shape, near)) == sorted(found_in(shape, everybody))

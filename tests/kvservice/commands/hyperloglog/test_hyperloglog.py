@@ -1,4 +1,4 @@
-"""HyperLogLogs are stored as in Redis by both the compiled and the Python code, and PFCOUNT changes nothing."""
+"""HyperLogLogs are stored as in Redis, and PFCOUNT changes nothing."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from random import Random
 import pytest
 
 from kvservice.commands.hyperloglog import registers
+from kvservice.commands.hyperloglog.registers_compiled import histogram, united, with_elements, with_registers
 from kvservice.protocol.reply import OK, ErrorReply
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
-from tests.kvservice.commands.paired_machines import in_python
 
 USUAL_BYTES_MAX = 3000
 
@@ -23,40 +23,47 @@ def elements_of(rng: Random, count: int) -> list[bytes]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sparse_bytes_max", [0, 18, 19, 40, 300, USUAL_BYTES_MAX, 20_000])
-def test_compiled_and_python_hyperloglog_produce_same_bytes(sparse_bytes_max: int) -> None:
-    python = in_python(registers)
-    rng = Random(sparse_bytes_max)
-    text = registers.EMPTY
-    for count in (1, 2, 5, 30, 200, 700, 3000, 20_000):
-        elements = elements_of(rng, count)
-        raised, changes = registers.with_elements(text, elements, 0, sparse_bytes_max)
-        assert (raised, changes) == python.with_elements(text, elements, 0, sparse_bytes_max)
-        united = registers.united(registers.NO_REGISTERS, raised)
-        assert united is not None
-        assert united == python.united(registers.NO_REGISTERS, raised)
-        assert registers.united(united, text) == python.united(united, text) == united
-        assert registers.histogram(united) == python.histogram(united)
-        merged = registers.with_registers(registers.EMPTY, united, sparse_bytes_max)
-        assert merged == python.with_registers(registers.EMPTY, united, sparse_bytes_max)
-        assert registers.united(registers.NO_REGISTERS, merged) == united
-        text = bytes(raised)
+def test_hyperloglog_is_stored_and_merged_as_in_redis_under_any_sparse_limit(sparse_bytes_max: int) -> None:
+    rng, text = Random(sparse_bytes_max), registers.EMPTY
+    with Oracle() as redis:
+        redis.send([[b"CONFIG", b"SET", b"hll-sparse-max-bytes", b"%d" % sparse_bytes_max]])
+        for count in (1, 2, 5, 30, 200, 700, 3000, 20_000):
+            elements = elements_of(rng, count)
+            redis.send([[b"PFADD", b"h", *elements], [b"DEL", b"merged"], [b"PFMERGE", b"merged", b"h"]])
+            added, merged = map(bulk_of, redis.send([[b"GET", b"h"], [b"GET", b"merged"]]))
+            raised = bytes(with_elements(text, elements, 0, sparse_bytes_max)[0])
+            assert raised[registers.HEAD_BYTES :] == added[registers.HEAD_BYTES :]
+            values = united(registers.NO_REGISTERS, raised)
+            assert values is not None
+            assert united(values, text) == united(registers.NO_REGISTERS, merged) == values
+            assert histogram(values) == [values.count(value) for value in range(64)]
+            rebuilt = with_registers(registers.EMPTY, values, sparse_bytes_max)
+            assert united(registers.NO_REGISTERS, rebuilt) == values
+            if raised[registers.ENCODING_AT] == registers.SPARSE:
+                assert rebuilt[registers.HEAD_BYTES :] == merged[registers.HEAD_BYTES :]
+            text = raised
 
 
 @pytest.mark.slow
-def test_compiled_and_python_hyperloglog_reject_same_corrupt_strings() -> None:
-    python = in_python(registers)
+def test_sparse_hyperloglog_is_corrupt_unless_its_runs_cover_exactly_all_registers() -> None:
     rng = Random(1)
     sound = 0
     for _ in range(3000):
-        body = bytearray(registers.with_elements(registers.EMPTY, elements_of(rng, 20), 0, USUAL_BYTES_MAX)[0])
+        body = with_elements(registers.EMPTY, elements_of(rng, 20), 0, USUAL_BYTES_MAX)[0]
         for _ in range(rng.randrange(4)):
             body[rng.randrange(registers.HEAD_BYTES, len(body))] = rng.randrange(256)
         text = bytes(body[: len(body) - rng.choice([0, 0, 1, 2])])
-        found = registers.united(registers.NO_REGISTERS, text)
-        assert found == python.united(registers.NO_REGISTERS, text)
-        element = elements_of(rng, 3)
-        assert registers.with_elements(text, element, 0, 60) == python.with_elements(text, element, 0, 60)
-        sound += found is not None
+        values = b"".join(bytes([max(value, 0)]) * run for value, run in registers.runs_of(text))
+        is_sound = len(values) == registers.REGISTERS
+        assert united(registers.NO_REGISTERS, text) == (values if is_sound else None)
+        elements = elements_of(rng, 3)
+        raised, changes = with_elements(text, elements, 0, 60)
+        if is_sound:
+            alone = with_elements(registers.EMPTY, elements, 0, USUAL_BYTES_MAX)[0]
+            assert united(registers.NO_REGISTERS, raised) == united(values, alone)
+        else:
+            assert raised == text if changes < 0 else united(registers.NO_REGISTERS, raised) is None
+        sound += is_sound
     assert 0 < sound < 3000
 
 

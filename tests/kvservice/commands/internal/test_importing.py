@@ -1,4 +1,4 @@
-"""The compiled loops of import and RESTORE produce the same state and replies as their Python fallbacks."""
+"""The compiled loops of import and RESTORE produce the same state and replies as the general paths."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from kvservice.keyspace import database
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.rdb import collections as rdb_collections
+from kvservice.rdb import compiled
 from kvservice.rdb import file as rdb_file
 from kvservice.rdb import values as types
 from kvservice.rdb.listpack import intset_of, listpack_of
@@ -32,8 +33,6 @@ from kvservice.rdb.strings import (
 from kvservice.structures import COLLECTIONS
 from tests.harness.inprocess import START_MS, InProcess
 from tests.kvservice.commands.generated_collections import NUMBERS, words
-
-pytestmark = pytest.mark.skipif(importing._compiled is None, reason="there is no compiled module to compare with")
 
 SCORES = [b"1", b"-7", b"0", b"1.5", b".5", b"2.", b"+3", b"1e300", b"1E-400", b"1e999", b"9007199254740993", b"007"]
 RARE_SCORES = [b"inf", b"-inf", b"-0", b"-1e-400", b"nan", b"", b"1e", b"1_0", b" 1", b"--1", b".", b"infinity", b"1\0"]
@@ -50,10 +49,11 @@ LIMITS = [
 
 @contextmanager
 def in_python() -> Iterator[None]:
+    """Make the compiled loops decline every key."""
     with (
-        patch.object(importing, "_compiled", None),
-        patch.object(rdb_collections, "_compiled", None),
-        patch.object(rdb_file, "_compiled", None),
+        patch.object(importing, "_storing", lambda *_arguments: None),
+        patch.object(compiled, "collection_of", lambda *_arguments: None),
+        patch.object(compiled, "read_keys", lambda _records, at, *_rest: at),
     ):
         yield
 
@@ -106,11 +106,9 @@ def test_compiled_and_python_rdb_decoders_build_same_collections() -> None:
     rng = random.Random(1)
     counts = [0, 1, 2, 3, 4, 17] * 200 + [128, 129, 512, 513, 1100] * 20
     cases = [(a_body(rng, count), rng.choice(LIMITS)) for count in counts]
-    with patch.object(
-        rdb_collections, "_collection_in_python", wraps=rdb_collections._collection_in_python
-    ) as fallback:
+    with patch.object(rdb_collections, "_any_collection", wraps=rdb_collections._any_collection) as general:
         found = [read(*case) for case in cases]
-    assert fallback.call_count < len(cases) / 4
+    assert general.call_count < len(cases) / 4
     assert 0 < found.count(None) < len(cases) / 4
     with in_python():
         assert [read(*case) for case in cases] == found

@@ -6,16 +6,14 @@ from random import Random
 
 import pytest
 
-from kvservice.commands.streams import pending, reading_groups
+from kvservice.commands.streams import groups_compiled, pending, reading_groups
 from kvservice.errors import RedanError
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, MapReply, Reply
 from kvservice.structures import Stream
 from kvservice.structures.id_map import FULL
-from persistence.compiled import load
 from tests.harness.inprocess import START_MS, InProcess
 from tests.harness.sizes import sized
-from tests.kvservice.commands.paired_machines import in_python
 from tests.kvservice.commands.strategies import pool_of, stores
 
 CALLS = ("xgroup", "xreadgroup", "xack", "xclaim", "xautoclaim", "xadd", "xdel", "xtrim")
@@ -176,12 +174,11 @@ def usual_call(rng: Random, added: int) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(load("kvservice.commands.streams.groups_compiled") is None, reason="the module is not compiled")
 @pytest.mark.parametrize("seed", range(sized(1, 3)))
 def test_xreadgroup_and_xack_in_c_extension_match_python_version(seed: int) -> None:
-    compiled = {b"XREADGROUP": reading_groups.xreadgroup, b"XACK": pending.xack}
-    fallbacks = {b"XREADGROUP": in_python(reading_groups).xreadgroup, b"XACK": in_python(pending).xack}
-    sides = [(InProcess(), compiled), (InProcess(), fallbacks)]
+    compiled = {b"XREADGROUP": groups_compiled.xreadgroup, b"XACK": groups_compiled.xack}
+    general = {b"XREADGROUP": reading_groups.xreadgroup, b"XACK": pending.xack}
+    sides = [(InProcess(), compiled), (InProcess(), general)]
     rng, added = Random(seed), 0
     for ours, _ in sides:
         ours.say("XGROUP CREATE s g 0 MKSTREAM")

@@ -7,13 +7,11 @@ import random
 import pytest
 
 from kvservice.protocol.reply import ErrorReply
-from kvservice.rdb.lzf import compress, no_compression
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
 from tests.kvservice.commands.comparison import alike
 
-COMPRESSED = pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")
 USUAL = {b"stream-node-max-entries": b"100", b"stream-node-max-bytes": b"4096"}
 
 
@@ -71,7 +69,6 @@ def test_approximate_xtrim_removes_same_entries_as_redis(
         oracle.send([[b"CONFIG", b"SET", name, value] for name, value in USUAL.items()])
 
 
-@COMPRESSED
 def test_stream_dump_payload_is_byte_identical_to_redis(ours: InProcess, oracle: Oracle) -> None:
     for seed in range(20):
         commands = [command for command in conversation(random.Random(seed)) if command[0] == b"XADD"]

@@ -42,7 +42,6 @@ def some_operations(rng: random.Random) -> list[bytes]:
     return words
 
 
-@pytest.mark.skipif(bitfield.bits_compiled is None, reason="the compiled modules are not built or not wanted here")
 def test_bitfield_in_c_extension_matches_python_version(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(3)
     for turn in range(600):

@@ -1,25 +1,22 @@
-"""The history of changes: what it keeps, and that the compiled module keeps what Python does."""
+"""The history of changes: what it keeps, and what it drops."""
 
 from __future__ import annotations
 
 import random
 import sys
-from unittest.mock import patch
 
 import pytest
 
 from kvservice.commands.internal.notifications import WATCH
+from kvservice.keyspace.events import WHOLE
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
-from kvservice.state_machine.tables import history
-from kvservice.state_machine.tables.history import CHANGE_BYTES, SPARE_MIN, TEXT_BYTES_MAX, History, Other
+from kvservice.state_machine.tables.history import CHANGE_BYTES, TEXT_BYTES_MAX, Change, History, Other
 from tests.kvservice.commands.hearing import Hearing, conversation
-from tests.kvservice.commands.paired_machines import in_python
 
 
-def watched(kind: type[History] = History) -> tuple[Hearing, History]:
-    with patch("kvservice.state_machine.tables.notifications.History", kind):
-        hearing = Hearing("")
+def watched() -> tuple[Hearing, History]:
+    hearing = Hearing("")
     hearing.apply([WATCH])
     return hearing, hearing.machine.notifications.history
 
@@ -27,9 +24,9 @@ def watched(kind: type[History] = History) -> tuple[Hearing, History]:
 def test_key_change_history_drops_oldest_changes_when_full() -> None:
     hearing, kept = watched()
     kept.bytes_max = 10 * (CHANGE_BYTES + len(b"key") + 2 * len(b"text"))
-    hearing.apply(*[[b"SET", b"key", b"text"]] * 3 * SPARE_MIN)
+    hearing.apply(*[[b"SET", b"key", b"text"]] * 3000)
     assert (len(kept), kept.bytes_used) == (10, kept.bytes_max)
-    assert kept.first == (hearing.machine.index, 3 * SPARE_MIN - 10)
+    assert kept.first == (hearing.machine.index, 3000 - 10)
     assert kept.since(kept.first, 1)[0].position == kept.first
 
 
@@ -51,26 +48,35 @@ def test_key_change_history_records_type_instead_of_value_for_oversized_string()
     assert (last.before, last.now) == (bytes(TEXT_BYTES_MAX), Other(b"string"))
 
 
-@pytest.mark.skipif(history.Recorder is history.RecorderInPython, reason="the module is not compiled, or not wanted")
-def test_key_change_history_in_c_extension_matches_python_version() -> None:
-    both = [watched(), watched(in_python(history).History)]
-    for _, kept in both:
-        kept.bytes_max = 20_000
+def concerns(change: Change, db: int, first: bytes, end: bytes | None) -> bool:
+    return change.db == db and (change.kind == WHOLE or (first <= change.key and (end is None or change.key < end)))
+
+
+def cost_of(change: Change) -> int:
+    return CHANGE_BYTES + sum(len(text) for text in (change.key, change.now, change.before) if type(text) is bytes)
+
+
+def test_bounded_key_change_history_is_the_end_of_the_whole_one_and_is_filtered_by_key_range() -> None:
+    both = (_, whole), (_, kept) = watched(), watched()
+    kept.bytes_max = 20_000
     calls = conversation(5, 1000)
     for at in range(0, len(calls), 5):
-        states = []
-        for hearing, kept in both:
+        for hearing, _ in both:
             machine = hearing.machine
             machine.begin_entry(machine.index + 1, 1, hearing.now_ms + 1000 * at, b"")
             for number, call in enumerate(calls[at : at + 5]):
                 machine.context.db = machine.databases[number // 4]
                 machine.context.call(call)
             machine.end_entry()
-            scopes = [(0, calls[at][-1], None), (1, b"", calls[at][-1])]
-            some = kept.among(kept.first, len(kept) - at % 3, scopes) if len(kept) > 2 else None
-            states.append((kept.first, kept.bytes_used, kept.since(kept.first, len(kept)), some))
-        assert states[0] == states[1], calls[at : at + 5]
-    assert both[0][1].first[0] > 100, "changes were kept and dropped"
+        changes, newest = kept.since(kept.first, len(kept)), whole.since(whole.first, len(whole))[-100:]
+        while sum(map(cost_of, newest)) > kept.bytes_max:
+            del newest[0]
+        assert (changes, kept.bytes_used) == (newest, sum(map(cost_of, newest))), calls[at : at + 5]
+        if len(changes) > 2:
+            scopes, count = [(0, calls[at][-1], None), (1, b"", calls[at][-1])], len(changes) - at % 3
+            wanted = [each for each in changes[:count] if any(concerns(each, *scope) for scope in scopes)]
+            assert kept.among(kept.first, count, scopes) == (wanted, changes[count].position if at % 3 else None)
+    assert kept.first[0] > 100, "changes were kept and dropped"
 
 
 def test_optimized_and_regular_set_commands_record_same_key_change_history() -> None:

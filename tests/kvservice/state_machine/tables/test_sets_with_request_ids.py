@@ -20,7 +20,6 @@ from tests.harness.work import steps_of
 from tests.kvservice.fake_node import FakeNode, texts
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, keys_of
 
-needs_compiled = pytest.mark.skipif(wrappers._compiled is None, reason="the compiled modules are not in use")
 OWNERS = [b"", prefix_for(b"ann"), prefix_for(b"bob")]
 
 
@@ -47,14 +46,13 @@ def state_of(machine):
     return table, machine.tables.digest, machine.digests.value, [*map(keys_of, machine.databases)]
 
 
-@needs_compiled
 @pytest.mark.slow
 @pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL + 1))
 def test_set_command_with_idempotency_key_behaves_the_same_in_c_extension_and_python(level, monkeypatch):
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
     monkeypatch.setattr(request_ids, "BYTES_MAX", 5500)
     monkeypatch.setattr(retries, "RETRIED_MAX", 2)
-    monkeypatch.setattr(wrappers, "_compiled", None)
+    monkeypatch.setattr(wrappers, "in_front_of", lambda general: general)
     spec = TABLE.find_any(GROWING)
     [in_python] = [each for each in wrappers._specs(TABLE) if each.name == spec.name]
     plain, leader, follower = machines = [Machine(TABLE, 2, Random) for _ in range(3)]
@@ -121,7 +119,6 @@ def steps_on_leader_and_follower(name):
     return on_leader, on_follower
 
 
-@needs_compiled
 def test_optimized_set_with_idempotency_key_takes_under_a_third_of_the_steps_of_regular_set(monkeypatch):
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
     # Only the name in upper case, which the APIs send, takes the fast paths.

@@ -1,4 +1,4 @@
-"""A command replies the same with and without the compiled modules, unless it declares ``reads_node_state``.
+"""A command replies the same in every process, whatever its hash seed, unless it declares ``reads_node_state``.
 
 The reply of a transaction with a request id is replicated state, so an undeclared difference makes a node diverge.
 """
@@ -16,7 +16,6 @@ import pytest
 
 from kvservice.commands.internal import request_ids, txn
 from kvservice.node.commands.registry import TABLE
-from persistence.compiled import implementation
 from tests.kvservice.commands import long_calls
 from tests.kvservice.commands.declared_keys import SPECS, calls_of, key_positions, renamed, respelled, stores_before
 from tests.kvservice.fake_node import FakeNode
@@ -35,7 +34,6 @@ RUN_CALLS = """
 import pickle, sys, zlib
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.state_machine.tables.libraries import Libraries
-from persistence.compiled import implementation
 from tests.harness.inprocess import InProcess
 from tests.kvservice.fake_node import FakeNode
 
@@ -45,7 +43,7 @@ client = loader.peer()
 loader.connections.submit(client, [[b"FUNCTION", b"LOAD", library]], None)
 assert loader.run(client, "PING")[0] == b"library"
 node.context.tables.of(Libraries).take(loader.machine.tables.of(Libraries))
-pickle.dump((implementation(), [zlib.crc32(encode_replies([node.run(*call)])) for call in calls]), sys.stdout.buffer)
+pickle.dump([zlib.crc32(encode_replies([node.run(*call)])) for call in calls], sys.stdout.buffer)
 """
 
 
@@ -65,25 +63,22 @@ def all_calls():
                 yield from (renamed(call, lambda _key, key=key: key) for key in LARGE_KEYS)
 
 
-def replies_of(calls, compiled: str):
+def replies_of(calls, hash_seed: str):
     done = subprocess.run(
         [sys.executable, "-c", RUN_CALLS], input=pickle.dumps((LIBRARY, calls)), stdout=subprocess.PIPE, check=True,
-        env=os.environ | {"REDAN_COMPILED": compiled, "PYTHONHASHSEED": "random"}, cwd=Path(__file__).parents[3],
+        env=os.environ | {"PYTHONHASHSEED": hash_seed}, cwd=Path(__file__).parents[3],
     )  # fmt: skip
     return pickle.loads(done.stdout)
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(implementation() != "compiled", reason="the compiled modules are not in use")
-def test_c_extension_and_python_version_reply_differently_only_to_node_dependent_commands() -> None:
+def test_two_processes_reply_differently_only_to_node_dependent_commands() -> None:
     calls = [*all_calls()]
-    (one_build, ones), (other_build, others) = replies_of(calls, "yes"), replies_of(calls, "no")
-    assert (one_build, other_build) == ("compiled", "python")
+    ones, others = replies_of(calls, "1"), replies_of(calls, "2")
     differing = {
         TABLE.spec_for(call): call for call, one, other in zip(calls, ones, others, strict=True) if one != other
     }
     assert [call[:8] for spec, call in differing.items() if not spec.reads_node_state] == []
-    assert {"dump", "function|dump"} <= {spec.name for spec in differing}, "only the compiled build compresses"
 
 
 @pytest.mark.parametrize("read", [[b"DUMP", b"k"], [b"FUNCTION", b"DUMP"]])

@@ -1,0 +1,16 @@
+"""Distances between vectors. search/vectors has the rules."""
+
+import numpy as np
+from numpy.typing import NDArray
+from typing_extensions import Buffer
+
+from kvservice.search.definitions import VectorFormat
+
+def measure(
+    form: VectorFormat,
+    query: bytes,
+    vectors: list[bytes | None],
+    numbers: Buffer | NDArray[np.uint32],
+    found: NDArray[np.float64],
+) -> None:
+    """Fill ``found`` with the distances from a packed vector to those at some positions; NaN where there is none."""

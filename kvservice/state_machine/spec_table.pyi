@@ -1,0 +1,31 @@
+"""Parses short commands, calls their functions, and encodes their replies."""
+
+from collections.abc import Callable, Sequence
+
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import CommandSpec
+from kvservice.state_machine.machine import Machine
+
+class SpecTable:
+    """The commands that the fast path accepts, by name."""
+
+    watched_ns: int
+    """A command that takes this long is reported to ``note_slow``."""
+    until_ns: int
+    """From then on, commands that may be slow are left to the caller."""
+    on_overdue: Callable[[], object] | None
+    """Is called for each of those."""
+
+    def __init__(
+        self, machine: Machine, commands: Sequence[CommandSpec], note_slow: Callable[..., object] | None
+    ) -> None:
+        """GET, SET, MGET, PING, MULTI and EXEC come first. ``note_slow`` gets spec, args, microseconds and session."""
+
+    def enable(self, level: int) -> None:
+        """Accept the commands that are allowed at a feature level with all of their options, and no others."""
+
+    def answers(self) -> list[Reply]:
+        """Return and forget the replies of writes since the last call, for the digest; integers are summed up."""
+
+def encode_reply(reply: Reply, protocol: int) -> bytes:
+    """Encode one reply as the fast path does."""

@@ -1,0 +1,157 @@
+"""Hashes, lists, sets and sorted sets in packed copy-on-write blocks. The package describes their order."""
+
+from collections.abc import Iterator, Sequence
+from typing import Generic, Self, TypeVar, type_check_only
+
+_Item = TypeVar("_Item")
+
+@type_check_only
+class _Collection(Generic[_Item]):
+    """What all four have. An item is an element, a member, or a pair of member and value or score."""
+
+    encoding: int
+    """The encoding that Redis would use; 0 is the most compact one."""
+
+    def __len__(self) -> int: ...
+    @property
+    def cost(self) -> int:
+        """Memory in bytes. Shared blocks count in each copy."""
+
+    def at(self, position: int) -> _Item:
+        """Return the item at a position, which in a sorted set is not its rank. Raise IndexError."""
+
+    def items(self, first: int = 0, count: int = ...) -> list[_Item]:
+        """Return up to ``count`` items from a position on."""
+
+    def extend(self, items: list[_Item]) -> None:
+        """Append items as ``items`` returns them."""
+
+    def copy(self) -> Self:
+        """Return an independent copy."""
+
+    def digest(self) -> int:
+        """Return a checksum of the items and their positions."""
+
+    def free(self, blocks: int) -> bool:
+        """Free some blocks of a dropped collection; return whether more is left. What is shared does not count."""
+
+class Table(_Collection[_Item]):
+    """Members in the order of their positions."""
+
+    def remove(self, key: bytes) -> bool:
+        """Remove a member; return whether it existed."""
+
+    def remove_all(self, args: Sequence[bytes], first: int) -> int:
+        """Remove the members in ``args[first:]``; return how many existed."""
+
+class Hash(Table[tuple[bytes, bytes]]):
+    """Fields with a value."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return a field's value, or None."""
+
+    def put(self, key: bytes, value: bytes) -> bool:
+        """Set a field's value; return whether the field is new."""
+
+    def get_all(self, args: Sequence[bytes], first: int) -> list[bytes | None]:
+        """Return the values of the fields in ``args[first:]``."""
+
+    def put_all(self, args: Sequence[bytes], first: int) -> int:
+        """Set the alternating fields and values in ``args[first:]``; return how many fields are new."""
+
+class Set(Table[bytes]):
+    """A set of strings."""
+
+    def get(self, key: bytes) -> bool:
+        """Return whether a member is there."""
+
+    def put(self, key: bytes) -> bool:
+        """Add a member; return whether it is new."""
+
+    def get_all(self, args: Sequence[bytes], first: int) -> list[bool]:
+        """Return for each member in ``args[first:]`` whether it exists."""
+
+    def put_all(self, args: Sequence[bytes], first: int) -> int:
+        """Add the members in ``args[first:]``; return how many are new."""
+
+class SortedSet(Table[tuple[bytes, float]]):
+    """Members with a score. Their ranks follow the scores, and the names where those are equal."""
+
+    @property
+    def lowest(self) -> float | None:
+        """The lowest score; None if there is no member."""
+
+    def get(self, key: bytes) -> float | None:
+        """Return a member's score, or None."""
+
+    def put(self, key: bytes, score: float) -> bool:
+        """Set a member's score; return whether the member is new."""
+
+    def get_all(self, args: Sequence[bytes], first: int) -> list[float | None]:
+        """Return the scores of the members in ``args[first:]``."""
+
+    def put_all(self, args: Sequence[bytes], first: int, scores: list[float]) -> tuple[int, int]:
+        """Set the scores of the members in ``args[first::2]``; return how many are new, and new or changed."""
+
+    def take(self, first: int, count: int) -> list[tuple[bytes, float]]:
+        """Remove ``count`` members starting at a rank; return them with their scores, lowest first."""
+
+    def below(self, score: float, key: bytes = b"", equal: bool = False) -> int:
+        """Return how many members sort before (score, key); ``equal`` includes an equal member.
+
+        Without a key, count the lower scores; ``equal`` then includes all members with this score. A member's rank
+        is ``below(get(member), member)``; ranges by score or name are ranges between two such ranks.
+        """
+
+    def range(self, first: int, count: int) -> list[tuple[bytes, float]]:
+        """Return members and scores from a rank on, lowest first."""
+
+    def names(self, first: int, count: int) -> list[bytes]:
+        """Return members from a rank on, lowest first, without their scores."""
+
+class List(_Collection[bytes]):
+    """A list of strings. Finding a position walks over the blocks from the nearer end."""
+
+    def insert(self, position: int, text: bytes) -> None:
+        """Insert an element before a position; the position ``len`` appends."""
+
+    def push(self, args: Sequence[bytes], first: int, left: bool) -> None:
+        """Push the elements in ``args[first:]`` one by one onto the head or the tail."""
+
+    def remove(self, position: int) -> bytes:
+        """Remove and return the element at a position."""
+
+    def pop(self, count: int, left: bool) -> list[bytes]:
+        """Remove and return up to ``count`` elements from the head or the tail, outermost first."""
+
+    def drop(self, count: int, left: bool) -> None:
+        """Discard up to ``count`` elements from the head or the tail, in whole blocks where possible."""
+
+    def find(self, text: bytes, count: int, reach: int, left: bool) -> list[int]:
+        """Return up to ``count`` positions of a value within ``reach`` of the head or the tail, nearest first."""
+
+    def remove_at(self, positions: list[int]) -> None:
+        """Remove the elements at ascending positions, visiting each block once."""
+
+    def listpack_bytes(self) -> int:
+        """Return the list's size as a listpack, which decides its encoding. Only bulk removals force a recount."""
+
+class SharedList(Generic[_Item]):
+    """A list of Python objects whose copies share their pages. Its items must not refer to it."""
+
+    def __len__(self) -> int: ...
+    def __iter__(self) -> Iterator[_Item]: ...
+    def __getitem__(self, position: int) -> _Item: ...
+    def __setitem__(self, position: int, item: _Item) -> None: ...
+    def __delitem__(self, position: int) -> None: ...
+    def insert(self, position: int, item: _Item) -> None:
+        """Insert an item before a position."""
+
+    def append(self, item: _Item) -> None:
+        """Append an item."""
+
+    def copy(self) -> Self:
+        """Return an independent list of the same items."""
+
+    def free(self, blocks: int) -> bool:
+        """Release some items of a dropped list; return whether more are left."""

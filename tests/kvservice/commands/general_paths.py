@@ -1,0 +1,12 @@
+"""Runs commands by their Python functions alone, as a reference for the compiled common cases."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from kvservice.state_machine.machine import Machine
+
+
+def bypass_replayer(machine: Machine) -> None:
+    """Make the compiled replay leave every command of an entry to the machine."""
+    machine._replayer = SimpleNamespace(run=lambda _payload, start, db: (start, db))
