@@ -42,7 +42,7 @@ FULLY_OPTIMIZED = (
     "kvservice.commands.strings.bits_compiled",
     "kvservice.gateway.front",
     "kvservice.keyspace.database_compiled",
-    "kvservice.rdb.lzf_compiled",
+    "kvservice.rdb.lzf",
     "kvservice.scripting.host",
     "kvservice.search.vectors_compiled",
     "kvservice.state_machine.spec_table",

@@ -26,28 +26,28 @@ cdef object _put_fields(object ctx, object db, object fields, object args):
     return added
 
 
-def _hset(bint counts_added, fallback):
+def _hset(bint counts_added, general):
     def run(ctx, args):
         db = DB.of(ctx)
         fields = _open(db, args[1], Hash) if len(args) <= ARGUMENTS_MAX and len(args) % 2 == 0 else None
         if fields is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         added = _put_fields(ctx, db, fields, args)
         return added if counts_added else OK
 
     return run
 
 
-def _hincrby(fallback):
+def _hincrby(general):
     def run(ctx, args):
         cdef long long amount, before = 0, total
         db = DB.of(ctx)
         fields = _open(db, args[1], Hash) if _is_integer(args[3], &amount) else None
         if fields is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         text = fields.get(args[2])
         if (text is not None and not _is_integer(text, &before)) or add_overflows(before, amount, &total):
-            return fallback(ctx, args)
+            return general(ctx, args)
         cdef object value = total
         _put_fields(ctx, db, fields, (args[0], args[1], args[2], b"%d" % value))
         return value
@@ -55,36 +55,36 @@ def _hincrby(fallback):
     return run
 
 
-def _hmget(fallback):
+def _hmget(general):
     def run(ctx, args):
         cdef Found found
         cdef Py_ssize_t at, earlier, count = len(args)
         if count - 2 > NAMED_FIELDS_MAX or not _is_missing_or(DB.of(ctx), args[1], Hash, &found):
-            return fallback(ctx, args)
+            return general(ctx, args)
         if found.value == NULL:
             _missed(ctx, args[1])
             return [None] * (count - 2)
         for at in range(3, count):
             for earlier in range(2, at):
                 if <bytes>args[at] == <bytes>args[earlier]:
-                    return fallback(ctx, args)
+                    return general(ctx, args)
         HITS.add(ctx, 1)
         return (<object>found.value).get_all(args, 2)
 
     return run
 
 
-def _hgetall(fallback):
+def _hgetall(general):
     def run(ctx, args):
         cdef Found found
         if not _is_missing_or(DB.of(ctx), args[1], Hash, &found):
-            return fallback(ctx, args)
+            return general(ctx, args)
         if found.value == NULL:
             _missed(ctx, args[1])
             return {}
         fields = <object>found.value
         if len(fields) >= READ_MAX:
-            return fallback(ctx, args)
+            return general(ctx, args)
         HITS.add(ctx, 1)
         return dict(fields.items())
 
@@ -124,28 +124,28 @@ cdef object _pop_one(object ctx, bytes key, object items, bint left):
     return text
 
 
-def _push(bint left, fallback):
+def _push(bint left, general):
     def run(ctx, args):
         items = _open(DB.of(ctx), args[1], List) if len(args) <= ARGUMENTS_MAX else None
         if items is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         _push_all(ctx, args[1], items, args[2:], left, len(args) - 2)
         return len(items)
 
     return run
 
 
-def _pop(bint left, fallback):
+def _pop(bint left, general):
     def run(ctx, args):
         items = _open(DB.of(ctx), args[1], List) if len(args) == 2 else None
         if items is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         return _pop_one(ctx, args[1], items, left) if len(items) else None
 
     return run
 
 
-def _rpoplpush(fallback):
+def _rpoplpush(general):
     def run(ctx, args):
         db = DB.of(ctx)
         source = _open(db, args[1], List) if args[1] != args[2] else None
@@ -153,7 +153,7 @@ def _rpoplpush(fallback):
             return None
         target = None if source is None else _open(db, args[2], List)
         if target is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         text = _pop_one(ctx, args[1], source, False)
         # The removal counts as the change, as in Redis.
         _push_all(ctx, args[2], target, [text], True, 0)
@@ -162,13 +162,13 @@ def _rpoplpush(fallback):
     return run
 
 
-def _lrem(fallback):
+def _lrem(general):
     def run(ctx, args):
         cdef long long count
         is_usual = _is_integer(args[2], &count) and -ARGUMENTS_MAX <= count <= ARGUMENTS_MAX
         items = _open(DB.of(ctx), args[1], List) if is_usual else None
         if items is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         cdef Py_ssize_t length = len(items)
         if not length:
             return 0
@@ -187,18 +187,18 @@ def _lrem(fallback):
 # -- sets ----------------------------------------------------------------------------------------------------------
 
 
-def _sadd(fallback):
+def _sadd(general):
     def run(ctx, args):
         db = DB.of(ctx)
         members = changeable(db, args[1], Set) if len(args) <= ARGUMENTS_MAX else None
         if members is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         cdef int encoding = members.encoding
         # Job queues register their name with every job. With a limit of 0, even that converts a listpack.
         if encoding == SMALL_SET and len(args) == 3 and members.get(args[2]):
-            return 0 if thresholds_of(ctx).set_max_listpack_entries else fallback(ctx, args)
+            return 0 if thresholds_of(ctx).set_max_listpack_entries else general(ctx, args)
         if encoding != LARGE_SET:
-            return fallback(ctx, args)
+            return general(ctx, args)
         cost = members.cost
         added = members.put_all(args, 2)
         if added:
@@ -208,12 +208,12 @@ def _sadd(fallback):
     return run
 
 
-def _spop(fallback):
+def _spop(general):
     def run(ctx, args):
         db = DB.of(ctx)
         members = changeable(db, args[1], Set) if len(args) == 2 else None
         if members is None or len(members) < 2:
-            return fallback(ctx, args)
+            return general(ctx, args)
         cost = members.cost
         name = members.at(ctx.random_source.randrange(0, len(members)))
         members.remove(name)
@@ -224,13 +224,13 @@ def _spop(fallback):
     return run
 
 
-def _remove_members(wanted, fallback):
+def _remove_members(wanted, general):
     def run(ctx, args):
         """SREM, or ZREM."""
         db = DB.of(ctx)
         members = _open(db, args[1], wanted) if len(args) <= ARGUMENTS_MAX else None
         if members is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         cdef Py_ssize_t length = len(members)
         cost = members.cost
         removed = members.remove_all(args, 2)
@@ -244,12 +244,12 @@ def _remove_members(wanted, fallback):
 # -- streams -------------------------------------------------------------------------------------------------------
 
 
-def _xtrim(fallback):
+def _xtrim(general):
     def run(ctx, args):
         """XTRIM key MAXLEN ~ length, as long as no whole node can go. XADD is in streams/adding_compiled.pyx."""
         cdef long long length_max
         if len(args) != 5 or not _is_word(args[2], b"maxlen") or args[3] != b"~":
-            return fallback(ctx, args)
+            return general(ctx, args)
         is_valid = _is_integer(args[4], &length_max) and length_max >= 0
         stream = changeable(DB.of(ctx), args[1], Stream) if is_valid else None
         if stream is not None:
@@ -257,6 +257,6 @@ def _xtrim(fallback):
             excess = entries.n - length_max
             if excess <= 0 or excess < entries.nodes()[0].count:
                 return 0
-        return fallback(ctx, args)
+        return general(ctx, args)
 
     return run

@@ -26,14 +26,14 @@ cdef int _put_score(object ctx, bytes key, object members, bytes member, double 
     return _close(DB.of(ctx), key, members, length, cost, 1)
 
 
-def _zadd(fallback):
+def _zadd(general):
     def run(ctx, args):
         cdef long long whole
         if len(args) != 4 or (not _is_integer(args[2], &whole) and args[2].upper() in WORDS):
-            return fallback(ctx, args)
+            return general(ctx, args)
         members = _open(DB.of(ctx), args[1], SortedSet)
         if members is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         score = _score(args[2])
         current = members.get(args[3])
         if current is not None and current == score:
@@ -44,17 +44,17 @@ def _zadd(fallback):
     return run
 
 
-def _zincrby(fallback):
+def _zincrby(general):
     def run(ctx, args):
         members = _open(DB.of(ctx), args[1], SortedSet)
         if members is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         cdef double score = _score(args[2])
         current = members.get(args[3])
         if current is not None:
             score += <double>current
             if isnan(score):
-                return fallback(ctx, args)
+                return general(ctx, args)
             if score == <double>current:
                 return score
         _put_score(ctx, args[1], members, args[3], score, current is None)
@@ -63,12 +63,12 @@ def _zincrby(fallback):
     return run
 
 
-def _zpop(bint highest, fallback):
+def _zpop(bint highest, general):
     def run(ctx, args):
         db = DB.of(ctx)
         members = _open(db, args[1], SortedSet) if len(args) == 2 else None
         if members is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         cdef Py_ssize_t length = len(members)
         if not length:
             return []
@@ -80,11 +80,11 @@ def _zpop(bint highest, fallback):
     return run
 
 
-def _zrank(bint from_highest, fallback):
+def _zrank(bint from_highest, general):
     def run(ctx, args):
         cdef Found found
         if len(args) != 3 or not _is_missing_or(DB.of(ctx), args[1], SortedSet, &found):
-            return fallback(ctx, args)
+            return general(ctx, args)
         if found.value == NULL:
             _missed(ctx, args[1])
             return None
@@ -147,9 +147,9 @@ cdef Ranks _ranks_between(object members, bint by_score, Bound low, Bound high) 
     )
 
 
-def _zrange(bint by_score, bint from_highest, fallback):
+def _zrange(bint by_score, bint from_highest, general):
     def run(ctx, args):
-        """The range, then WITHSCORES and, by score, LIMIT. Other options are left to the fallback."""
+        """The range, then WITHSCORES and, by score, LIMIT. Other options are left to ``general``."""
         cdef Found found
         cdef Bound low, high
         cdef long long offset = 0, limit = -1, size
@@ -165,11 +165,11 @@ def _zrange(bint by_score, bint from_highest, fallback):
             ):
                 at += 3
             else:
-                return fallback(ctx, args)
+                return general(ctx, args)
         if not _is_bound(args[2], by_score, &low) or not _is_bound(args[3], by_score, &high):
-            return fallback(ctx, args)
+            return general(ctx, args)
         if not _is_missing_or(DB.of(ctx), args[1], SortedSet, &found):
-            return fallback(ctx, args)
+            return general(ctx, args)
         if found.value == NULL:
             _missed(ctx, args[1])
             return []
@@ -178,7 +178,7 @@ def _zrange(bint by_score, bint from_highest, fallback):
         size = max(ranks.end - ranks.begin, 0)
         size = max(size - offset, 0) if limit < 0 else min(max(size - offset, 0), limit)
         if size >= READ_MAX:
-            return fallback(ctx, args)
+            return general(ctx, args)
         HITS.add(ctx, 1)
         cdef list found_members = []
         if size:
@@ -198,14 +198,14 @@ def _zrange(bint by_score, bint from_highest, fallback):
     return run
 
 
-def _zremrange(bint by_score, fallback):
+def _zremrange(bint by_score, general):
     def run(ctx, args):
         cdef Bound low, high
         db = DB.of(ctx)
         is_valid = _is_bound(args[2], by_score, &low) and _is_bound(args[3], by_score, &high)
         members = _open(db, args[1], SortedSet) if is_valid else None
         if members is None:
-            return fallback(ctx, args)
+            return general(ctx, args)
         cdef Py_ssize_t length = len(members)
         if not length:
             return 0
@@ -214,7 +214,7 @@ def _zremrange(bint by_score, fallback):
             return 0
         cdef Py_ssize_t count = ranks.end - ranks.begin
         if count > ARGUMENTS_MAX:
-            return fallback(ctx, args)
+            return general(ctx, args)
         cost = members.cost
         members.take(ranks.begin, count)
         _close(db, args[1], members, length, cost, count)

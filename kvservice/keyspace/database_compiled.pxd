@@ -22,7 +22,7 @@ from cpython.long cimport PyLong_CheckExact
 from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
-from kvservice.keyspace.expiry_times_compiled cimport ExpiryTimes
+from kvservice.keyspace.expiry_times cimport ExpiryTimes
 
 cdef extern from "Python.h":
     PyObject* list_item "PyList_GET_ITEM"(PyObject* items, Py_ssize_t at) noexcept nogil

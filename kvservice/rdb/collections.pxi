@@ -1,5 +1,5 @@
 # Reads lists, sets, hashes and sorted sets from their bodies. Included by compiled.pyx. Streams, the formats before
-# Redis 7.0 and rare scores are left to the Python fallback, ``collections.collection_of``.
+# Redis 7.0 and rare scores are left to ``collections._any_collection``.
 
 cdef enum:
     PIECE = 500  # members that exist as Python objects at one time
@@ -26,7 +26,7 @@ cdef _Limits _limits_of(object thresholds, tuple node_limits) except *:
 
 
 def collection_of(bytes body, thresholds, tuple node_limits):
-    """Return the collection that a body holds, or None if the Python fallback has to read it."""
+    """Return the collection that a body holds, or None if the general reader has to read it."""
     cdef _Limits limits = _limits_of(thresholds, node_limits)
     return _collection(body, &limits)
 

@@ -1,6 +1,6 @@
-"""The compiled loops of rdb/strings.py, file.py, footprint.py, listpack.py and streams.py, which have the Python fallbacks.
+"""The loops of the RDB format. rdb/strings.py, file.py, footprint.py, listpack.py and streams.py describe its parts.
 
-The .pxi files of this folder are included at the end. Readers raise ValueError where the fallbacks raise BadPayload.
+The .pxi files of this folder are included at the end. Readers raise ValueError for invalid input.
 """
 
 cimport cython
@@ -14,7 +14,7 @@ from libc.string cimport memcmp, memcpy
 from kvservice.keyspace.database_compiled cimport (
     Found, Pending, commit, look_up, nothing_pending, set_expiry, slot_at, store, string_cost,
 )
-from kvservice.structures.entries_compiled cimport Id, id_of, number_of, packed as packed_entry
+from kvservice.structures.entries cimport Id, id_of, number_of, packed as packed_entry
 
 from kvservice import structures
 from kvservice.rdb import lzf

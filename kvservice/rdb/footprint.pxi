@@ -157,7 +157,7 @@ cdef class Meter:
         if kind != PART_STREAM_NODE:
             self.add_texts(texts, size, each)
         else:
-            # As ``streams.node_in_python`` bounds the entries. Each may have every element.
+            # As ``streams.any_node`` bounds the entries. Each may have every element.
             self.kept += 2 * texts.count * (self.entry_bytes + texts.size + TEXT_HEAD_BYTES * texts.count)
         return 0
 

@@ -1,5 +1,5 @@
 # Stores the keys of an import through the compiled write interface (keyspace/database_compiled.pxd). Included by
-# compiled.pyx. The Python fallback in commands/internal/importing.py gets each key that is refused, expired or rare.
+# compiled.pyx. The general path in commands/internal/importing.py gets each key that is refused, expired or rare.
 #
 # Most of the time goes to cache misses, because each key lands in a different one of 16,384 dicts. So the dicts of
 # several keys are prefetched together, as in state_machine/fast_path.pyx.
@@ -41,8 +41,8 @@ cdef class Storing:
         self.hold_ms, self.held_span_ms = hold_ms, held_span_ms
         self.pending = nothing_pending()
 
-    def store(self, list keys, bint are_texts, fallback) -> None:
-        """Store one of the lists from ``file.keys_in``, in order; call ``fallback`` for each key that needs Python."""
+    def store(self, list keys, bint are_texts, general) -> None:
+        """Store one of the lists from ``file.keys_in``, in order; call ``general`` for each key that needs Python."""
         cdef unsigned[GROUP] slots
         cdef Py_ssize_t first, at, count
         cdef bytes name
@@ -62,7 +62,7 @@ cdef class Storing:
                     key = keys[first + at]
                     if not self._store(slots[at], key[0], key[1], key[2], are_texts):
                         commit(self.db, &self.pending)
-                        fallback(*key)
+                        general(*key)
                         # The first key and the first expiry time of a database replace its shared lists.
                         self.values, self.expires = self.db.values, self.db.expires
         finally:

@@ -1,7 +1,7 @@
 # Reads the nodes of streams. Included by compiled.pyx.
 #
 # It reads only a node that every feature level accepts, and whose numbers are encoded as integers. Any other is left to
-# ``streams.node_in_python``, so that one function decides what is refused.
+# ``streams.any_node``, so that one function decides what is refused.
 
 cdef enum:
     ENTRY_DELETED = 1

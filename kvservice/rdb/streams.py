@@ -35,7 +35,7 @@ from kvservice.rdb.strings import (
     length_at,
     string_at,
 )
-from kvservice.structures.entries_compiled import body_of
+from kvservice.structures.entries import body_of
 from kvservice.structures.id_map import IdMap
 from kvservice.structures.idempotence import DURATION_S, DURATIONS_S, IDS_MAX, SIZES, Idempotence
 from kvservice.structures.stream_nodes import Kept, Node, from_first, number_bytes

@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Hashes the reply of a write for the digest, quickly for replies with many strings such as those of XREADGROUP.
 
-Guarantees: the same lowest 64 bits as the Python fallback, ``_sum_of`` in digest.py. The digest uses no others.
+Guarantees: the same lowest 64 bits as ``_sum_of`` in digest.py, which handles every type. The digest uses no others.
 """
 
 from binascii import crc32
@@ -17,18 +17,18 @@ from kvservice.protocol.reply import MapReply
 cdef uint64_t _piece = PIECE
 
 
-cpdef uint64_t sum_of(object reply, object fallback) except? 0:
-    """Return the hash of a reply; ``fallback`` hashes everything but strings, scores, lists and maps."""
+cpdef uint64_t sum_of(object reply, object general) except? 0:
+    """Return the hash of a reply; ``general`` hashes everything but strings, scores, lists and maps."""
     cdef uint64_t total = 0, place = 0
     if PyBytes_CheckExact(reply):
         return crc32(reply)
     if type(reply) is float:
         return crc32(repr(reply).encode())
     if not PyList_CheckExact(reply) and type(reply) is not MapReply:
-        return PyLong_AsUnsignedLongLongMask(fallback(reply))
+        return PyLong_AsUnsignedLongLongMask(general(reply))
     for one in <list>reply:
         place += 1
-        total += place * sum_of(one, fallback)
+        total += place * sum_of(one, general)
         if place % _piece == 0:
             pause()
     return total

@@ -2,12 +2,12 @@
 """Runs GET, MGET, DEL and SET without options on a database, with no Python call per command or key.
 
 Other short commands take one call of their Python function each (``SpecTable.call``). So do the commands inside a
-transaction. The Python fallbacks are these commands' functions, ``Database.delete_all`` and ``Machine.call``.
+transaction. The general paths are these commands' functions, ``Database.delete_all`` and ``Machine.call``.
 
 Commands are parsed 64 at a time. Their slots, hash tables and values are then prefetched in separate passes, so that
 the cache misses overlap, which saves a third of the time.
 
-Guarantees: the same replies, state and accounting as the Python fallbacks. Unusual cases are left to Python: the caller
+Guarantees: the same replies, state and accounting as the general paths. Unusual cases are left to Python: the caller
 learns where the fast path stopped, or `Database.set` is called (the first key of a slot, large slots, expiry times).
 Leaves to the caller: reads of a key that has expired by the wall clock but not yet in the log, commands that
 state_machine/slot_check may refuse, and all other commands.

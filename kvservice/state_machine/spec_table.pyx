@@ -2,11 +2,11 @@
 """Parses short commands straight from a client's RESP bytes, calls their functions and encodes their replies.
 
 ``SpecTable.call`` is the compiled counterpart of ``Machine.call``; it makes one Python call per command. GET, MGET and
-SET need none: they run in fast_path.pyx. The Python fallback is the RESP parser together with ``Machine.call``.
+SET need none: they run in fast_path.pyx. The general path is the RESP parser together with ``Machine.call``.
 
 MULTI … EXEC is parsed as one command, but only if all of it has arrived: a client may wait for each reply in turn.
 
-Guarantees: the same replies, state and statistics as the Python fallback.
+Guarantees: the same replies, state and statistics as the general path.
 Leaves to the caller: commands that are longer, are not in canonical RESP, or are not in the table.
 """
 

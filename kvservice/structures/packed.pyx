@@ -8,7 +8,7 @@ block first copies that one block and the page that lists it. A small table has 
 This file has the blocks. Their sequence, the rows of tables, hashes and sets, sorted sets and lists are in the included
 .pxi files.
 
-Guarantees: the same results, order and digests as fallback.py. Python's garbage collector does not track any of it.
+Guarantees: order and digests depend only on the commands. Python's garbage collector does not track any of it.
 """
 import os
 

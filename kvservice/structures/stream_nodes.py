@@ -20,7 +20,7 @@ from typing import Final, NamedTuple, cast
 
 import google_crc32c
 
-from kvservice.structures.entries_compiled import entry_bytes, ids_repr
+from kvservice.structures.entries import entry_bytes, ids_repr
 from kvservice.structures.id_map import Block, DigestedIdMap
 from kvservice.structures.node_compression import compressed, decompressed
 from kvservice.structures.untracked import untracked

@@ -18,7 +18,7 @@ from typing import Final, TypeAlias
 import google_crc32c
 import msgspec
 
-from kvservice.structures.entries_compiled import body_of
+from kvservice.structures.entries import body_of
 from kvservice.structures.id_map import ALL, DigestedIdMap, IdMap
 from kvservice.structures.idempotence import DURATION_S, IDS_MAX, Idempotence
 from kvservice.structures.name_map import NameMap

@@ -71,7 +71,7 @@ def _closed(ctx: Context, key: bytes, value: Collection, cost_before: int, chang
 
 # Compiled code handles the common keys. It calls the functions above for a speculation, and for a key that has expired
 # or is observed.
-collections_compiled.take_fallbacks(_read, _found, _opened, _closed)
+collections_compiled.take_general_paths(_read, _found, _opened, _closed)
 read: Final = collections_compiled.read
 found: Final = collections_compiled.found
 opened: Final = collections_compiled.opened

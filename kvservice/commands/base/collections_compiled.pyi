@@ -9,7 +9,7 @@ from kvservice.structures import Collection
 _Wanted = TypeVar("_Wanted", bound=Collection)
 _LookUp: TypeAlias = Callable[[Context, bytes, type[Collection]], Collection | None]
 
-def take_fallbacks(
+def take_general_paths(
     read: _LookUp, found: _LookUp, opened: _LookUp, closed: Callable[[Context, bytes, Collection, int, int], None]
 ) -> None:
     """Register the functions that handle every key."""

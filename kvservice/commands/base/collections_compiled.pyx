@@ -1,9 +1,9 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """The fast path for opening and closing a collection. The Python calls that it saves are half of a short command's time.
 
-It handles the keys that keyspace/database_compiled can change, and calls the Python fallback, collections.py, otherwise.
+It handles the keys that keyspace/database_compiled can change, and calls the functions of collections.py otherwise.
 
-Guarantees: the same collections, errors and counters as the fallback.
+Guarantees: the same collections, errors and counters as those functions.
 """
 
 from cpython.object cimport PyObject
@@ -23,8 +23,8 @@ cdef enum State:
 cdef object _read, _found, _opened, _closed
 
 
-def take_fallbacks(read, found, opened, closed):
-    """Receive the Python fallbacks."""
+def take_general_paths(read, found, opened, closed):
+    """Register the functions that handle every key."""
     global _read, _found, _opened, _closed
     _read, _found, _opened, _closed = read, found, opened, closed
 

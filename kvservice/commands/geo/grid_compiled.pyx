@@ -1,10 +1,8 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Compiled test of which members lie in a circle or a box, since a search may have to check very many.
 
-The Python fallbacks are ``found_in`` and ``place_of`` in grid, and ``Shape.distance_m`` with the quick functions in
-shapes.
-
-Guarantees: the same answers as the fallbacks, which use the same C library.
+Guarantees: the same places as ``grid.place_of``, and the same distances as ``Shape.distance_m`` with the quick
+functions, which use the same C library.
 """
 
 from libc.math cimport asin, cos, fabs, sin, sqrt

@@ -1,9 +1,9 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Registers of HyperLogLogs: hashing elements, raising registers, and counting them.
 
-The Python fallback is in registers, which has the layout and says what the functions do.
+registers.py has the layout and the references. The hash is MurmurHash64A.
 
-Guarantees: the same strings and numbers as the fallback.
+Guarantees: the same bytes as Redis after the same commands. No argument is changed.
 """
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_Resize
@@ -27,7 +27,7 @@ cdef enum:
     SPARSE_VALUE_MAX = 32
     SPARSE_RUN_MAX = 4
     SHORT_ZEROS_MAX = 64
-    MERGED_RUNS = 5
+    MERGED_RUNS = 5  # after a change, Redis checks this many runs for neighbours that can be merged
     GROWTH_MAX = 3  # bytes by which one more register lengthens a sparse string
     DAMAGED = -1
     TOO_LARGE = -2
@@ -51,6 +51,7 @@ cdef int _register_of(const uint8_t* text, size_t size, int* value) noexcept nog
         hashed = (hashed ^ word) * FACTOR
     hashed = (hashed ^ (hashed >> 47)) * FACTOR
     hashed ^= hashed >> 47
+    # A sentinel bit above the 50 others ends the run of zeros if all of them are zero.
     value[0] = redan_trailing_zeros(hashed >> 14 | <uint64_t>1 << 50) + 1
     return hashed & (REGISTERS - 1)
 

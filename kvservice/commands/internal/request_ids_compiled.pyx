@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Runs the first attempt of a short ``SET key value`` with a request id, which is what Redan's clients send for a Set.
 
-Guarantees: the same reply and state as the Python fallbacks, ``run`` in request_ids.py and ``RequestIdTable.load``.
+Guarantees: the same reply and state as the general paths, ``run`` in request_ids.py and ``RequestIdTable.load``.
 Leaves to them: other commands, retries, and clusters with shards.
 """
 

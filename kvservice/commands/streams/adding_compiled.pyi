@@ -6,7 +6,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 
-def take_fallback(xadd: Callable[[Context, Args], Reply]) -> None:
+def take_xadd(xadd: Callable[[Context, Args], Reply]) -> None:
     """Register the function that handles all other cases."""
 
 def xadd(ctx: Context, args: Args) -> Reply:

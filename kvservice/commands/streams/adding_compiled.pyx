@@ -1,15 +1,15 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """The fast path of XADD: the id is ``*``, the only option is MAXLEN, the stream exists, and its last node has room.
 
-Everything else goes to the Python fallback in entries.py, as do the cases that collections_compiled declines.
+Everything else goes to the command's function in entries.py, as do the cases that collections_compiled declines.
 
-Guarantees: the same replies, streams and accounting as the fallback.
+Guarantees: the same replies, streams and accounting as that function.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from kvservice.commands.base.collections_compiled cimport changeable, thresholds_of
 from kvservice.keyspace.database_compiled cimport changed_in_place, spells_integer
-from kvservice.structures.entries_compiled cimport Id, id_of, measured, number_of, packed, shown
+from kvservice.structures.entries cimport Id, id_of, measured, number_of, packed, shown
 from libc.stdint cimport uint64_t
 
 from kvservice.structures import Stream
@@ -20,8 +20,8 @@ cdef Py_ssize_t _entry_bytes = ENTRY_BYTES
 cdef uint64_t _sequence_max = <uint64_t>-1
 
 
-def take_fallback(xadd):
-    """Register the Python fallback."""
+def take_xadd(xadd):
+    """Register the function that handles all other cases."""
     global _xadd
     _xadd = xadd
 

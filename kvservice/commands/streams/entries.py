@@ -97,7 +97,7 @@ def _next_id(last_id: int, options: Options, now_ms: int) -> int:
     return entry_id
 
 
-adding_compiled.take_fallback(xadd)
+adding_compiled.take_xadd(xadd)
 command.use_compiled("xadd", adding_compiled.xadd)
 
 

@@ -1,16 +1,16 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """The fast paths of a consumer's loop: XREADGROUP of the new entries of one stream, and XACK.
 
-Everything else goes to the Python fallbacks in reading_groups.py and pending.py: other arguments, new consumers, reads
+Everything else goes to the functions in reading_groups.py and pending.py: other arguments, new consumers, reads
 long enough to need pauses, groups with an index for CLAIM, XACK in a group with released entries, and every error.
 
-Guarantees: the same replies, streams and accounting as the fallbacks.
+Guarantees: the same replies, streams and accounting as those functions.
 """
 
 from bisect import bisect_left, bisect_right
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from kvservice.structures.entries_compiled cimport Id, replies_after, number_of
+from kvservice.structures.entries cimport Id, replies_after, number_of
 from libc.stdint cimport uint64_t
 from libc.string cimport memchr
 
@@ -35,16 +35,16 @@ cdef Py_ssize_t _delivery_bytes = DELIVERY_BYTES, _full = FULL, _all = ALL, _pie
 cdef tuple _NO_HINT = (0, 0)
 
 
-def take_xreadgroup(fallback):
-    """Register the Python fallback of XREADGROUP."""
+def take_xreadgroup(general):
+    """Register the function for all other cases of XREADGROUP."""
     global _xreadgroup
-    _xreadgroup = fallback
+    _xreadgroup = general
 
 
-def take_xack(fallback):
-    """Register the Python fallback of XACK."""
+def take_xack(general):
+    """Register the function for all other cases of XACK."""
     global _xack
-    _xack = fallback
+    _xack = general
 
 
 # -- words

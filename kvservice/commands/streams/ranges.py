@@ -20,7 +20,7 @@ from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
-from kvservice.structures.entries_compiled import answered
+from kvservice.structures.entries import answered
 from kvservice.structures.id_map import ALL
 from kvservice.structures.stream_nodes import Entries
 

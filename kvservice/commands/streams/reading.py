@@ -26,7 +26,7 @@ from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import Args, Blocking, KeysAfter
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
-from kvservice.structures.entries_compiled import answered_after
+from kvservice.structures.entries import answered_after
 from kvservice.structures.id_map import ALL
 from replication.feature_level import LEVEL_3, NEWEST_LEVEL, OLDEST_LEVEL
 

@@ -44,7 +44,7 @@ from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import Args, Blocking, KeysAfter, SizeOf
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import Stream
-from kvservice.structures.entries_compiled import answered
+from kvservice.structures.entries import answered
 from kvservice.structures.id_map import ALL
 from kvservice.structures.streams import DELIVERY_BYTES, ID_MAX, Delivery, Group
 from replication.feature_level import LEVEL_3, NEWEST_LEVEL

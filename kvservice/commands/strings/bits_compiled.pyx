@@ -1,9 +1,9 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Loops over the bits of strings: BITCOUNT, BITOP, and BITFIELD with very many operations.
 
-The Python fallbacks are in bits and bitfield, which say what the commands do.
+bits.py and bitfield.py say what the commands do. The latter runs a short BITFIELD itself, with the same replies.
 
-Guarantees: the same answers as the fallbacks. The fallback raises the error for an invalid BITFIELD operation.
+Leaves to the caller: raising the error for an invalid BITFIELD operation.
 """
 
 from cpython.bytearray cimport PyByteArray_AS_STRING
@@ -94,7 +94,7 @@ cdef class Operations:
     cdef readonly long long bits_min
     """Where the last integer ends that may be stored; 0 if all only read."""
     cdef readonly Py_ssize_t wrong_at
-    """Index of the first argument of an operation that the fallback must check; 0 if there is none."""
+    """Index of the first argument of an operation that the caller must check; 0 if there is none."""
 
     def __cinit__(self, list args):
         cdef Py_ssize_t position = 2, size = len(args)

@@ -2,8 +2,7 @@
 """Records key changes for the change feed. It is compiled because every write pays for it while a Watch is open.
 
 Changes are structs in a ring buffer, and become ``Change`` objects only when they are read.
-
-Guarantees: the same changes, positions and byte counts as the Python fallback, ``RecorderInPython`` in history.py.
+history.py says what is kept of them.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_GET_SIZE

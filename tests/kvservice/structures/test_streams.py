@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from kvservice.structures import stream_nodes
-from kvservice.structures.entries_compiled import body_of
+from kvservice.structures.entries import body_of
 from kvservice.structures.id_map import IdMap
 from kvservice.structures.paging import pages_of
 from kvservice.structures.stream_nodes import CompressedNode

@@ -1,5 +1,5 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""The expiry times of one slot, in about 24 bytes per key. keyspace/expiry_times.py has the interface and the fallback.
+"""The expiry times of one slot, in about 24 bytes per key.
 
 Layout: an array of entries (key, time), and a hash table of 32-bit cells with linear probing. A cell holds an entry's
 position in its low bits, and the rest of the key's hash above them, so that a probe rarely reads another key. The entry
@@ -7,6 +7,9 @@ of a deleted key is reused for the next new one. Positions, and so the order of 
 
 Every 64th entry is the header of a block, and caches the block's earliest time. A large table also caches that of
 every 64 blocks. A search for expired keys therefore skips most of a slot that has millions of keys.
+
+Guarantees: setting the time of a key that is there keeps the old key object.
+Leaves to the caller: not depending on the order of the keys, which differs between nodes.
 """
 
 cimport cython
@@ -28,6 +31,7 @@ cdef enum Part:
     TIMES
     ITEMS
 
+NEVER_MS = LLONG_MAX
 cdef long long UNKNOWN = LLONG_MIN
 """An earliest time that has to be searched for again."""
 cdef object REQUIRED = object()

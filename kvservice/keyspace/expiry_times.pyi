@@ -1,8 +1,9 @@
 """The expiry times of one slot."""
 
 from collections.abc import Iterable, Iterator
-from typing import TypeVar, overload
+from typing import Final, TypeVar, overload
 
+NEVER_MS: Final[int]
 _Default = TypeVar("_Default")
 
 class ExpiryTimes:

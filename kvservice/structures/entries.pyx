@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Compiled helpers for stream entries: their size in a listpack, packing them, and building replies from them.
+"""The loops over stream entries: their size in a listpack, packing them, and building replies from them.
 
-Guarantees: the same sizes and replies as the Python fallbacks in stream_nodes.py and commands/streams/ids.py.
+Guarantees: the sizes are those of Redis 7.2's listpacks (redis/src/t_stream.c, streamAppendItem).
 """
 
 from bisect import bisect_right

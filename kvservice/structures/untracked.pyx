@@ -11,6 +11,13 @@ Guarantees: the container and its items are still freed by reference counting.
 Leaves to the caller: using it only for a container that is never part of a reference cycle, which would leak.
 """
 
-from kvservice.structures.untracked_compiled import untracked
+cdef extern from "Python.h":
+    bint PyObject_IS_GC(object container)
+    void PyObject_GC_UnTrack(void *container)
 
-__all__ = ["untracked"]
+
+def untracked(container, /):
+    """Return a container, which the garbage collector no longer visits."""
+    if PyObject_IS_GC(container):
+        PyObject_GC_UnTrack(<void *>container)
+    return container

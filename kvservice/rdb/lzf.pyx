@@ -1,11 +1,22 @@
-"""Compiled LZF. rdb/lzf.py describes the format and has the Python fallback.
+"""LZF, the string compression of the RDB format.
 
-``compress`` looks for matches exactly where Redis does, so that a payload has the same bytes.
+Format: a sequence of tokens. A first byte n below 32 is followed by n + 1 literal bytes. Any other token is a back
+    reference: the upper three bits are a length (7 means: add the next byte), and the lower five bits with the byte
+    after that are a distance. It copies length + 2 bytes from distance + 1 bytes back, and may overlap its own output.
+Guarantees: ``expanded`` returns exactly the requested size or raises ValueError, and never allocates more than the
+    input can expand to. ``compress`` looks for matches exactly where Redis does, so that a payload has
+    the same bytes.
+Leaves to the caller: storing a string uncompressed when ``compress`` returns None.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from libc.stdint cimport uint8_t, uint32_t
 from libc.string cimport memcpy, memset
+
+from kvservice.keyspace.values import STRING_BYTES_MAX
+
+RATIO_MAX = 90
+"""Three bytes expand to at most 264."""
 
 cdef enum:
     LITERALS_MAX = 32
@@ -22,6 +33,19 @@ cdef enum:
 # counting across inputs, and those below ``_first`` belong to an earlier input.
 cdef uint32_t[TABLE_SIZE] _last
 cdef uint32_t _first = 1
+
+
+def expanded(bytes packed, size) -> bytes:
+    """Decompress to exactly ``size`` bytes, which the input claims. Raise ValueError if the input is invalid."""
+    if not 0 < size <= min(STRING_BYTES_MAX, len(packed) * RATIO_MAX):
+        raise ValueError("the declared size is impossible for this compressed size")
+    return decompress(packed, size)
+
+
+def as_literals(bytes text) -> bytes:
+    """Return the tokens for a text that ``compress`` does not shorten. The tokens of several texts can be joined."""
+    runs = [text[at : at + LITERALS_MAX] for at in range(0, len(text), LITERALS_MAX)]
+    return b"".join([b"%c%b" % (len(run) - 1, run) for run in runs])
 
 
 def decompress(bytes packed, Py_ssize_t size) -> bytes:
