@@ -21,7 +21,6 @@ from kvservice.state_machine.shard_plan import HOME_SLOT
 from kvservice.state_machine.slot_check import slot_of_command, slot_of_range
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
-from tests.kvservice.commands.general_paths import bypass_replayer
 from tests.kvservice.commands.strategies import EVERY_COMMAND, whole_pool_of
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from
 from tests.kvservice.dispatch.test_every_command_in_multi import answer, new_node
@@ -95,8 +94,7 @@ def state_of(machine):
 
 def follower(*, is_compiled):
     machine = Machine(TABLE, 16, Random)
-    if not is_compiled:
-        bypass_replayer(machine)
+    machine._replayer = machine._replayer if is_compiled else None
     machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
     return machine
 

@@ -71,7 +71,7 @@ class Node:
         self.machine, self.stats = self.observed.machine, Stats(Config())
         self.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         self.draft = Draft(self.machine, self.machine.new_context())
-        self.exchanger = journal.exchange_keys if is_compiled else journal._exchange_keys
+        self.exchanger = journal._compiled if is_compiled else None
         host = SimpleNamespace(
             config=Config(),
             disk_refusal=None,
@@ -88,7 +88,7 @@ class Node:
     def run(self, stamp_ms, scripts):
         """Run each script in a slice of its own and apply their entry; return all that was seen on the way."""
         draft, commands, seen = self.draft, self.commands, []
-        with patch.object(journal, "exchange_keys", self.exchanger):
+        with patch.object(journal, "_compiled", self.exchanger):
             draft.begin(stamp_ms, follows_watches=False)
             commands.begin_batch(NEWEST_LEVEL, 0, is_short_of_memory=False)
             for is_read_only, user, slot, calls in scripts:
