@@ -11,8 +11,7 @@ at its old address. The whole cluster was copied, and the original of this node 
 Otherwise a node at a new address has moved. If other members have left their addresses too, it dials them at their
 ``initial_cluster`` addresses. So a cluster that has moved as a whole forms again, and never calls the old addresses.
 
-Guarantees: except for B, the checks work with members of earlier versions. A node that is bound to exactly the address
-in its log contacts no other node. Nothing is written.
+Guarantees: a node that is bound to exactly the address in its log contacts no other node. Nothing is written.
 Leaves to the caller: refusing a second process that passes these checks (replication/peer_servicer). An up-to-date copy
 of a member that is down cannot be distinguished from a move. Nor can copies that reach none of the originals.
 """

@@ -10,8 +10,7 @@ next snapshot, the reserve (persistence/reserve) and a margin for the writes bet
   with room are no majority. A minority of full disks stops no client, like any other failure of a minority.
 - Deletes still grow the log. If it would take the space of a snapshot that is about to shorten it, it waits for that.
 
-Guarantees: the event loop does not wait for the disk. Only admission depends on a disk, and never what an entry does. A
-member of an earlier version counts as having room.
+Guarantees: the event loop does not wait for the disk. Only admission depends on a disk, and never what an entry does.
 Leaves to the caller: calling ``tick`` ten times a second under load, and ``update`` when a peer's condition arrives.
 """
 

@@ -185,7 +185,7 @@ class Fitness:
         )
 
     def received(self, peer: str, content: bytes) -> None:
-        """Take a member's condition, which is empty from an earlier version."""
+        """Take a member's condition. One that cannot be decoded counts as none."""
         try:
             condition = msgpack.decode(content, type=Condition)
         except (DecodeError, UnicodeDecodeError):

@@ -3,8 +3,7 @@
 The authoritative state is that of a majority of the voters. If no majority is known to agree (two nodes, three
 different states, a voter that is down), it is the leader's, because that is what clients have been told.
 
-Guarantees: peers of an earlier version count like any other, since only their digests are needed. A match between two
-nodes counts only if it is at or after the newest difference.
+Guarantees: a match between two nodes counts only if it is at or after the newest difference.
 Leaves to the caller: acting on the result (cluster/containment).
 """
 

@@ -295,8 +295,7 @@ class FastPath:
         lacks_a_link = connections.has_other_shards and connections.this_node.shard_map.problems
         if connections.checks_each_command or lacks_a_link:
             return calls
-        level = self.backend.replica.machine.level
-        rules = (config.requirepass, config.protected_mode, connections.this_node.permissions.version, level)
+        rules = (config.requirepass, config.protected_mode, connections.this_node.permissions.version)
         if rules != self._rules:
             self._rules, self._known = rules, object()
         limits = config.key_bytes_max, config.value_bytes_max, ID_BYTES_MAX
@@ -306,7 +305,7 @@ class FastPath:
         # These calls go to their servicers this time; later calls with the same credentials take the fast path.
         for call in unverified:
             if (user := self._unrestricted_user(call)) is not None:
-                call.cache_credentials(self._known, owner_prefix(user, level))
+                call.cache_credentials(self._known, owner_prefix(user))
         others += unverified
         if others:
             self._cluster_id = self.backend.cluster_id.encode()

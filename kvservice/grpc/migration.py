@@ -39,7 +39,6 @@ from kvservice.rdb.file import CBOR_DOCUMENT, TEXT_DOCUMENT
 from kvservice.state_machine.tables.shards import ShardTable
 from redan.kv.v1.kv_pb2 import READ_MODE_LINEARIZABLE
 from redan.migration.v1 import migration_pb2 as pb
-from replication.feature_level import LEVEL_5
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["MigrationService"]
 
@@ -194,8 +193,6 @@ class MigrationService:
     async def get_import(self, _request: pb.GetImportRequest, context: CallContext) -> pb.GetImportResponse:
         """REDAN.IMPORT.GET."""
         machine, budget = self._backend.replica.machine, self._backend.replica.this_node.budget
-        if machine.level < LEVEL_5:
-            return pb.GetImportResponse(feature_level=machine.level)
         evicted, *record = list_of(await self._backend.one(context, 0, [import_record.GET], READ_MODE_LINEARIZABLE))
         running = None
         if record:

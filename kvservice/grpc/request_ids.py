@@ -24,7 +24,7 @@ from kvservice.grpc.status import InvalidField
 from kvservice.protocol.table import Args, CommandTable, leaf
 from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX, prefix_for
 from kvservice.state_machine.tables.retries import as_retry
-from replication.feature_level import LEVEL_5, LEVEL_8
+from replication.feature_level import LEVEL_8
 
 DELAY_MS_MIN: Final = 5000
 """Several retransmissions of TCP. With more, a cluster that forgets ids within seconds would refuse every retry."""
@@ -71,9 +71,9 @@ def age_ms_of(request: Retriable) -> int:
 
 
 @lru_cache(maxsize=1024)
-def owner_prefix(user: bytes, level: int) -> bytes:
-    """Return what makes a request id that of one user; empty while some member would not understand it."""
-    return prefix_for(user) if level >= LEVEL_5 else b""
+def owner_prefix(user: bytes) -> bytes:
+    """Return what makes a request id that of one user."""
+    return prefix_for(user)
 
 
 def once(

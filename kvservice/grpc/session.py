@@ -146,12 +146,12 @@ class ApiSession(IndexedSession[Submitted]):
         ``age_ms`` is 0 unless it is a retry. Raise InvalidField, RequestIdExpired.
         """
         replica = self._connections.replica
-        level, retry = replica.machine.level, None
+        retry = None
         if age_ms:
             # A stream's deadline is for all its batches, and says nothing about the delay of one.
             timeout_s = inf if self.sends_pipelines else self.due_s - replica.timers.now() + RESPONSE_SECONDS_MAX
-            retry = Retry(age_ms, timeout_s, replica.runner.wall_clock_ms(), level)
-        return once(replica.table, command, request_id, field, owner_prefix(self.user, level), retry)
+            retry = Retry(age_ms, timeout_s, replica.runner.wall_clock_ms(), replica.machine.level)
+        return once(replica.table, command, request_id, field, owner_prefix(self.user), retry)
 
     def end_in(self, seconds: float) -> None:
         """Set the session's deadline from the call's remaining time."""

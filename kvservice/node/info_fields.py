@@ -26,7 +26,7 @@ from kvservice.node.acl.log import AUTH, CERTIFICATE
 from kvservice.node.cluster_shape import is_clustered, mode_of, replicas_of, shard_id
 from kvservice.node.info_sample import Parts, Reading, Value, human_size, percent, ratio
 from kvservice.protocol.modules import MODULES, module_line
-from kvservice.protocol.redis_version import redis_version
+from kvservice.protocol.redis_version import REDIS_VERSION
 from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD
 from kvservice.structures.id_map import blocks_without_digest
@@ -81,7 +81,7 @@ REDAN_VERSION: Final = _installed_version()
 
 
 def _module(name: str) -> Figure:
-    return Figure("module", lambda reading: module_line(name, reading.node.machine.level))
+    return Figure("module", lambda _: module_line(name))
 
 
 def _processor(name: str, who: int) -> list[Figure]:
@@ -94,7 +94,7 @@ def _processor(name: str, who: int) -> list[Figure]:
 
 FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
     "Server": [
-        Figure("redis_version", lambda r: redis_version(r.node.machine.level)),
+        Figure("redis_version", lambda _: REDIS_VERSION),
         Figure("redan_version", lambda _: REDAN_VERSION),
         *_always("00000000", "redis_git_sha1"),
         *_always(0, "redis_git_dirty redis_build_id"),

@@ -8,8 +8,8 @@ cluster's users. So neither a restart nor a failover brings back an old file's u
 ``acl_users`` is like an aclfile that is read only at startup. cluster/settings_record decides whether the file has
 changed between two starts, so a node that joins or has lost its disk takes the cluster's users.
 
-A file's rules about JSON and search are left out below the feature level of their commands, as earlier versions did. At
-that level the file is loaded again, unless that would undo a change of the users. Then an alarm tells the operator.
+Releases without JSON or search left out a file's rules about them. If the stored users come from such a release, the
+file is loaded again, unless that would undo a change of the users. Then an alarm tells the operator.
 
 Guarantees: an invalid aclfile prevents a start, and changes nothing on a running node. A file that has lost its last
 user removes the users, but does not let everybody in.
@@ -50,7 +50,7 @@ from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
 from persistence.data_dir import USERS_COPY
 from persistence.disk import RealDisk
 from persistence.errors import StorageError
-from replication.feature_level import LEVEL_6, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 
 ONLY_DEFAULT: Final = {DEFAULT: DEFAULT_RULES}
 FILE_USERS: Final = "acl_users"
@@ -329,7 +329,7 @@ class UserFiles:
         # The file is not new if another node has loaded it at an earlier level.
         loaded = users.with_fingerprint(self._table.loaded) if when == IF_NEW else None
         if users.full or when == ALWAYS:
-            await self._propose(loaded or users.at(self._replica.machine.level), when)
+            await self._propose(loaded or users.full, when)
         else:
             await self._propose(self._without_file(), when)
             self._seen = fingerprint({})
@@ -350,11 +350,10 @@ class UserFiles:
         return None
 
     async def _complete_rules(self) -> None:
-        """Put the rules that were left out into force as soon as the feature level allows, or raise the alarm."""
+        """Put the rules that were left out into force, or raise the alarm."""
         has_ignored_rules = False
-        level = self._replica.machine.level
-        full, reduced = self._in_file.at(level), self._reduced()
-        if reduced is not None and reduced != full and level >= LEVEL_6 and self._is_caught_up():
+        full, reduced = self._in_file.full, self._reduced()
+        if reduced is not None and self._is_caught_up():
             current = ONLY_DEFAULT | self._table.rules
             if self._in_file.with_fingerprint(self._table.loaded) not in (None, reduced):
                 self._seen = self._table.loaded

@@ -3,8 +3,6 @@
 A value has to pass through the client buffers and through a gRPC message, and exists in several copies on its way to
 the log. So that one setting is enough, ``value_bytes_max`` shrinks to fit whatever was set around it, and the limits
 around it grow to fit a ``value_bytes_max`` that was set.
-
-Guarantees: no derived limit is below its default in version 0.2.0, unless that version refused the settings.
 """
 
 from __future__ import annotations
@@ -15,7 +13,7 @@ from typing import Final
 MIB: Final = 1024 * 1024
 VALUE_BYTES: Final = 64 * MIB
 SMALL_VALUE_BYTES: Final = 16 * MIB
-"""The limit of a value and of a script's writes in version 0.2.0. Even the smallest node takes this much."""
+"""Even the smallest node takes a value of this size."""
 OUTPUT_BUFFER_BYTES: Final = 256 * MIB
 GRPC_MESSAGE_BYTES: Final = 64 * MIB
 COMMAND_OVERHEAD_BYTES: Final = MIB

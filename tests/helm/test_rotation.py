@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
 import sys
 from pathlib import Path
 
@@ -12,7 +10,6 @@ import pytest
 from helm.redan.files import check_credentials, make_secret, prepare
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.helm.charts import manifests, one, pod_spec_of
-from tests.released.programs import released_program
 
 TLS = "peerTls.issuedBy=selfSigned"
 NEW_CA = "peerTls.existingSecret=tls2"
@@ -133,14 +130,3 @@ def test_helm_job_creates_secrets_for_rotation_but_not_those_supplied_by_user():
         "clustersecret": ["cluster-secret"],
         "peertls": ["ca.crt", "tls.crt", "tls.key"],
     }
-
-
-@pytest.mark.nightly
-def test_helm_hook_skips_checking_credentials_when_image_is_of_older_release():
-    old = released_program("b11048f")
-    (container,) = one("Pod", ends="-check")["spec"]["initContainers"]
-    command = [sys.executable, *container["command"][1:], *container["args"]]
-    ended = subprocess.run(
-        command, cwd=old.code, env={**os.environ, **old.environment}, capture_output=True, timeout=60
-    )
-    assert (ended.returncode, b"older than the chart" in ended.stderr) == (0, True), ended.stderr

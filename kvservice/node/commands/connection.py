@@ -16,7 +16,7 @@ from kvservice.node.acl.users import DEFAULT
 from kvservice.node.cluster_shape import mode_of
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.modules import module_replies
-from kvservice.protocol.redis_version import redis_version
+from kvservice.protocol.redis_version import REDIS_VERSION
 from kvservice.protocol.reply import OK, PONG, ErrorReply, Pending, Reply, Status
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
@@ -140,12 +140,12 @@ def _greet(call: ServerCall, protocol: int, name: bytes | None) -> Reply:
     session.update_flags()
     return {
         b"server": b"redis",
-        b"version": redis_version(call.node.machine.level).encode(),
+        b"version": REDIS_VERSION.encode(),
         b"proto": protocol,
         b"id": session.id,
         b"mode": mode_of(call.node, session).encode(),
         b"role": b"master" if call.node.group.is_master else b"replica",
-        b"modules": module_replies(call.node.machine.level),
+        b"modules": module_replies(),
     }
 
 

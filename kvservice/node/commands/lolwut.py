@@ -18,7 +18,7 @@ from typing import Final
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.node.ports import ServerCall
-from kvservice.protocol.redis_version import redis_version
+from kvservice.protocol.redis_version import REDIS_VERSION
 from kvservice.protocol.reply import Reply, Verbatim
 from kvservice.protocol.table import Args, Plane
 
@@ -93,4 +93,4 @@ def lolwut(call: ServerCall, args: Args) -> Reply:
             drawing = squares(*_sizes(args[3:], SQUARES)) + "\n\n"
         elif version == 6:
             drawing = town(*_sizes(args[3:], TOWN)) + "\n\n"
-    return Verbatim(f"{drawing}Redis ver. {redis_version(call.node.machine.level)}\n".encode())
+    return Verbatim(f"{drawing}Redis ver. {REDIS_VERSION}\n".encode())

@@ -281,7 +281,7 @@ command.container("module", "Commands about modules.", "LIST\n    Return the bui
 @command("module|list", "admin noscript", since="4.0.0", tips="nondeterministic_output_order")
 def module_list(call: ServerCall, _args: Args) -> Reply:
     """Lists the modules of Redis whose commands are built in."""
-    return module_replies(call.node.machine.level)
+    return module_replies()
 
 
 command.refuse("module|load path [arg+]", _SAVING, _NO_MODULES, since="4.0.0")

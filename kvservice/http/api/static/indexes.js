@@ -93,7 +93,7 @@ async function readPage(index, query, offset) {
   try {
     return await command(0, [...args, "WITHSCORES"]);
   } catch (error) {
-    // A node cannot rank during an upgrade, or without the memory for its lists of words.
+    // A node cannot rank without the memory for its lists of words.
     if (!/\brank/.test(error.message)) throw error;
     return command(0, args);
   }

@@ -139,7 +139,7 @@ class MigrationServiceServicer:
 
     def BeginImport(self, request, context):
         """Creates the record of an import, or takes it over. While it exists, keys and hash fields do not expire. It needs
-        feature level 5 and a request id, as do the next two calls.
+        a request id, as do the next two calls.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
