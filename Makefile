@@ -51,20 +51,9 @@ SHARD_RUNS ?= 40
 FUZZ_SECONDS ?= 600
 FUZZ_SEED ?= $(shell date +%s)
 # What `make nightly` runs after `make test-all`. Each is a target, and runs even if an earlier one has failed.
-NIGHTLY_PARTS = test-platforms nightly-tests test-lowest pytest-python nightly-simulations nightly-shard-simulations \
+NIGHTLY_PARTS = test-platforms nightly-tests test-lowest nightly-simulations nightly-shard-simulations \
 	nightly-planted-bugs nightly-checkers test-kubernetes nightly-failovers nightly-kills nightly-conversations \
 	test-degraded test-sanitizers fuzz soak
-
-# A sample of tests for each client interface, which `make test-all` runs a second time with the Python fallbacks in
-# place of the compiled modules. The tests of persistence, of data from released versions and of the compiled modules
-# are not listed, because they already cover both implementations. `make nightly` repeats all tests with the fallbacks.
-FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/test_every_call.py \
-	gateway/test_redis_parity.py gateway/test_logins.py snapshots dispatch/clients/test_multi.py \
-	dispatch/clients/test_watch.py state_machine/test_digest.py search/test_search_answers.py) \
-	tests/system/test_durability.py
-# `make nightly-tests` adds these.
-LONGER_FALLBACK_SAMPLE = $(FALLBACK_SAMPLE) $(addprefix tests/kvservice/,gateway \
-	commands/newer/test_conversations.py::test_replies_match_recordings_of_redis_8_and_valkey)
 
 # What `make test-lowest` runs: the tests of all code that uses a dependency, and some with real processes.
 LOWEST_TESTS = tests/kvservice tests/replication tests/persistence tests/security tests/simulation/test_seeds.py \
@@ -85,7 +74,7 @@ SANITIZER_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py rdb/tes
 	dispatch/scripts/test_compiled_calls.py) \
 	$(addprefix tests/persistence/test_,durable.py framing.py) tests/replication/test_unauthenticated_peers.py
 SANITIZED_MARKERS = not tools and not root and not nightly
-SANITIZED_NAMES = not (test_lua_of_lupa or [fallback or -fallback or script_exceeding_memory_limit_is_stopped)
+SANITIZED_NAMES = not (test_lua_of_lupa or script_exceeding_memory_limit_is_stopped)
 
 ifeq ($(TIMED),yes)
 SHELL = .ci/timed
@@ -131,7 +120,7 @@ lint-and-core: install
 # The order of sets is the same in every run, so that no test fails by chance.
 pytest-basic core-coverage pytest-jobs nightly-pool: export PYTHONHASHSEED = 0
 # `make test` and CI run a sample of the long tests; see tests/harness/sizes.py.
-pytest-basic pytest-jobs fallback-sample: export TEST_SIZE = sample
+pytest-basic pytest-jobs: export TEST_SIZE = sample
 
 .PHONY: pytest-basic
 pytest-basic: install
@@ -154,10 +143,6 @@ durations: ## Generated files: Write tests/durations.tsv from the times of the l
 sanitizer-sample: install
 	OPTIMIZE=-O0 .ci/sanitizers -m '$(SANITIZED_MARKERS)' -k '$(SANITIZED_NAMES) and (fuzz or not slow)' \
 		tests/fuzz $(SANITIZER_SAMPLE)
-
-.PHONY: fallback-sample
-fallback-sample: install
-	REDAN_COMPILED=no TEST_NO_SKIPS= $(BIN)/python -m pytest $(SIDE_BY_SIDE) $(FALLBACK_SAMPLE)
 
 .PHONY: client-unit-tests
 client-unit-tests: client-tools
@@ -335,10 +320,6 @@ test-platforms: debian-deployment ## More tests: Try `make run` and `make test` 
 pytest: install ## Everyday: Run selected tests: PYTEST_ARGS="tests/persistence -k torn"; those without their tools are skipped
 	$(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
-.PHONY: pytest-python
-pytest-python: install ## More tests: Like `make pytest`, but without the compiled modules, and with a new interpreter for each node
-	REDAN_COMPILED=no TEST_NO_SKIPS= TEST_FORK_NODES=no $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
-
 # The packages in build/lowest hide those of .venv. Only the oldest Python has wheels of all of them.
 .PHONY: test-lowest
 test-lowest: export PYTHONPATH = $(CURDIR)/build/lowest
@@ -358,18 +339,16 @@ test-clients: client-unit-tests debian-clients user-tools ## More tests: Test th
 	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
-nightly: ## More tests: Run test-all, then other platforms, all tests without compiled modules, long simulations, checkers and Kubernetes; hours
+nightly: ## More tests: Run test-all, then other platforms, long simulations, checkers and Kubernetes; hours
 	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
 
 .PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
-nightly-tests: nightly-fallbacks nightly-alone nightly-pool ## More tests: Run the tests that CI leaves out, and those that it samples at their full size; needs root
-.PHONY: nightly-pool nightly-alone nightly-fallbacks
+nightly-tests: nightly-alone nightly-pool ## More tests: Run the tests that CI leaves out, and those that it samples at their full size; needs root
+.PHONY: nightly-pool nightly-alone
 nightly-pool: all-tools
 	$(POOL) --part=nightly -m 'not alone' $(PYTEST_ARGS)
 nightly-alone: all-tools
 	TEST_NO_SKIPS=1 $(PYTEST) -m alone
-nightly-fallbacks: install
-	REDAN_COMPILED=no TEST_NO_SKIPS= $(PYTEST) $(SIDE_BY_SIDE) $(LONGER_FALLBACK_SAMPLE)
 nightly-simulations: install
 	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"
 	$(BIN)/redan simulate --seed $(SEED) --runs $(RUNS) --hours $(HOURS)

@@ -164,8 +164,8 @@ reflection take about 30 MiB in all. Lower `maxclients` to lower the total.
 A follower may get a new password some milliseconds late. A request above 4 KiB that uses the password in that time
 fails with `OVERLOADED`, and can be retried.
 
-grpc.aio (see `grpc_server` in `INFO server`) applies the quotas of calls and their deadline, but has these gaps. Do not
-expose it to an untrusted network.
+grpc.aio (see `redan_grpc_server` in `INFO server`) applies the quotas of calls and their deadline, but has these gaps.
+Do not expose it to an untrusted network.
 
 - It receives and decompresses a message of health or reflection, up to `grpc_max_message_bytes`, before the node can
   refuse it. For any open call, it buffers as much input as its flow control allows.
@@ -183,7 +183,7 @@ OUTCOMES: Final = """\
 
 Two kinds of error have no details. The first comes from the client's own gRPC library, when a deadline passes or no
 node is reachable. The second comes from grpc.aio, which rejects oversized or wrongly compressed messages on nodes that
-do not use the compiled server (see `grpc_server` in `INFO server`).
+do not use the compiled server (see `redan_grpc_server` in `INFO server`).
 
 | reason | code | outcome | when |
 |---|---|---|---|

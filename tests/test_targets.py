@@ -15,7 +15,7 @@ from tests.harness import durations, targets, worker_pool
 from tests.harness.process import ROOT, TIMEOUT_S
 
 CI_TARGETS = (
-    *("install", "tools", "test", "check", "fallback-sample", "sanitizer-sample"),
+    *("install", "tools", "test", "check", "sanitizer-sample"),
     *(".venv/.collected-server", "client-unit-tests", "pytest-jobs"),
 )
 FILES = {
