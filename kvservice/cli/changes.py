@@ -21,11 +21,11 @@ from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import Database, KeyTimeout, argument_bytes, as_json, escaped, with_client
+from kvservice.cli.keys import Database, KeyTimeout, argument_bytes, as_json, with_client
 from kvservice.cli.ranges import From, To, range_arguments, value_cell
 from kvservice.cli.settings import EXIT_PARTIAL
 from kvservice.cli.typed import Escapes
-from kvservice.settings.printable import printable
+from kvservice.settings.printable import escaped, printable
 
 if TYPE_CHECKING:
     from redan_client import Change, Client

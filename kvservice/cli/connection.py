@@ -28,7 +28,7 @@ from kvservice.cli.settings import EXIT_FAILURE, EXIT_USAGE
 from kvservice.grpc.grpc_poller import keep_quiet
 from kvservice.settings.durations import format_duration
 from kvservice.settings.values import parse_reachable_address
-from kvservice.settings.written_text import SECRET_FILE_BYTES_MAX, bare, read_written
+from kvservice.settings.written_text import bare, read_secret
 
 if TYPE_CHECKING:
     import grpc
@@ -210,7 +210,7 @@ def _tls_of(cacert: Path | None, cert: Path | None, key: Path | None, server_nam
 def read_password(file: Path) -> str:
     """Read a password from a file, or exit with a usage error."""
     try:
-        return read_written(file, SECRET_FILE_BYTES_MAX)
+        return read_secret(file)
     except OSError as error:
         refuse(f"{file} cannot be read: {error.strerror}")
     except ValueError as error:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import os
 import re
 import sys
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Annotated, Final
@@ -19,7 +18,7 @@ import typer
 
 from kvservice.cli.app import GLOBAL_OPTIONS, App, WritingCommand
 from kvservice.cli.complaint import complain
-from kvservice.cli.connection import Connection, connects, refuse
+from kvservice.cli.connection import Connection, connects
 from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import Database, ValueOutput, argument_bytes
@@ -97,11 +96,9 @@ def _is_quit(line: bytes) -> bool:
 
 def _run_input(session: ExecuteSession) -> bool:
     for number, line in enumerate(sys.stdin.buffer, 1):
-        if line.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
-            refuse("the input is UTF-16; save it as UTF-8")
         if _is_quit(line):
             break
-        if not session.run_line(line.removeprefix(BOM_UTF8)):
+        if not session.run_line(line):
             complain(f"stopped at line {number}")
             return False
     return True

@@ -21,12 +21,12 @@ import grpc
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection
 from kvservice.cli.keys import print_raw
+from kvservice.cli.typed import words_of
 from kvservice.cluster.client import ClusterClient, explained
 from kvservice.errors import RequestError
 from kvservice.protocol.encoding import format_double
 from kvservice.protocol.reply import OK, QUEUED, ErrorReply, MapReply, Reply, SetReply, Status, Verbatim
 from kvservice.protocol.reply_text import printed_whole
-from kvservice.protocol.strict_parser import split_inline
 from kvservice.settings.durations import format_duration
 from redan.kv.v1 import kv_pb2
 from redan_client.errors import NotAppliedError, OutcomeUnknownError, error_of_failure
@@ -55,9 +55,10 @@ class ExecuteSession:
 
     def run_line(self, line: bytes) -> bool:
         """Run a line with the quoting of redis-cli, and return whether it succeeded."""
-        args = [] if line.lstrip().startswith(b"#") else split_inline(line.strip())
-        if args is None:
-            complain("a quote is not closed, or there is no space after a closing quote")
+        try:
+            args = words_of(line)
+        except ValueError as error:
+            complain(error)
             return False
         return not args or self.run(args)
 

@@ -4,7 +4,7 @@ Guarantees: commands are printed one per line, quoted as redis-cli would quote t
     truncated and followed by its length. Password hashes are redacted. Request ids are shown as they were sent.
 Leaves to the caller: reading the log, exit codes, and handling damage.
 Format: `--json` prints one object per line, with index, term, kind, stamp_ms, db and command. If an argument is not
-    UTF-8, each invalid byte is written as \xNN, backslashes are doubled, and the object has "escaped": true.
+    UTF-8, the arguments have the escapes of redis-cli, such as \xNN and \\, and the object has "escaped": true.
 """
 
 import json
@@ -16,15 +16,13 @@ from typing import Final, NamedTuple
 from kvservice.commands.internal.request_ids import ONCE
 from kvservice.commands.internal.users import DEFAULT_USER, USER, USERS
 from kvservice.protocol.encoding import decode_commands
-from kvservice.settings.printable import printable_json
+from kvservice.settings.printable import escaped, printable_json, quoted
 from kvservice.state_machine.tables.request_ids import as_sent
 from kvservice.state_machine.tables.retries import without_age
 
 ARGUMENT_BYTES_SHOWN: Final = 128
 # A command with thousands of arguments (MSET) would fill the screen, so the rest are only counted.
 ARGUMENTS_SHOWN: Final = 64
-
-_QUOTED: Final = {0x5C: "\\\\", 0x22: '\\"', 0x0A: "\\n", 0x0D: "\\r", 0x09: "\\t", 0x07: "\\a", 0x08: "\\b"}
 
 
 class LoggedCommand(NamedTuple):
@@ -59,9 +57,8 @@ def _without_passwords(arguments: list[bytes]) -> list[bytes]:
 def quote(argument: bytes) -> str:
     """Quote an argument as redis-cli does. Truncate it after ARGUMENT_BYTES_SHOWN, and append its length."""
     shown = argument[:ARGUMENT_BYTES_SHOWN]
-    text = "".join(_QUOTED.get(byte) or (chr(byte) if 0x20 <= byte < 0x7F else f"\\x{byte:02x}") for byte in shown)
     rest = f"…({len(argument)} bytes)" if len(argument) > len(shown) else ""
-    return f'"{text}"{rest}'
+    return quoted(shown) + rest
 
 
 def command_line(command: LoggedCommand) -> str:
@@ -131,7 +128,4 @@ def _json_command(arguments: list[bytes]) -> dict[str, object]:
     try:
         return {"command": [argument.decode() for argument in arguments]}
     except UnicodeDecodeError:
-        escaped = [
-            argument.replace(b"\\", b"\\\\").decode("utf-8", errors="backslashreplace") for argument in arguments
-        ]
-        return {"command": escaped, "escaped": True}
+        return {"command": [*map(escaped, arguments)], "escaped": True}

@@ -32,7 +32,7 @@ from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.settings import EXIT_FAILURE, EXIT_PARTIAL
 from kvservice.cli.typed import Escapes, typed
-from kvservice.settings.printable import printable
+from kvservice.settings.printable import escaped
 
 if TYPE_CHECKING:
     from redan_client import Client, Entry, RangeEntry
@@ -51,8 +51,6 @@ Limit = Annotated[
         help=f"Show at most N results; 0 for all. Without it, only a table is cut, at {TABLE_ROWS}, with exit code 4.",
     ),
 ]
-_LATIN: Final = {code: f"\\u{code:04x}" for code in (*range(0x80, 0xA1), 0xAD)}
-"""Unprintable characters below U+0100 get a four-digit escape, so that they cannot be mistaken for raw bytes."""
 Database = Annotated[int, typer.Option("--database", metavar="N", min=0, max=2**31, help="Database number.")]
 KeyTimeout = Annotated[
     float, duration_option("--timeout", "Total timeout, including retries and waiting for a leader.")
@@ -114,9 +112,7 @@ def get(
     elif output == "raw":
         print_raw([values])
     else:
-        print(
-            table(("KEY", "VALUE"), [(escaped(one), escaped(value)) for one, value in zip(keys, values, strict=True)])
-        )
+        print(table(("KEY", "VALUE"), [(escaped(one), _cell(value)) for one, value in zip(keys, values, strict=True)]))
     if None in values:
         raise typer.Exit(EXIT_FAILURE)
 
@@ -132,7 +128,7 @@ def _show_with_versions(client: Client, keys: list[bytes], output: str) -> bool:
     elif output == "raw":
         print_raw((version, value) for _key, version, value in found)
     else:
-        cells = [(escaped(key), str(version), escaped(value)) for key, version, value in found]
+        cells = [(escaped(key), str(version), _cell(value)) for key, version, value in found]
         print(table(("KEY", "VERSION", "VALUE"), cells))
     return all(versions)
 
@@ -255,7 +251,7 @@ def scan(
     elif output == "raw":
         print_raw_entries(shown, values)
     elif values:
-        rows = [(escaped(entry.key), "(too long)" if entry.value_omitted else escaped(entry.value)) for entry in shown]
+        rows = [(escaped(entry.key), "(too long)" if entry.value_omitted else _cell(entry.value)) for entry in shown]
         print(table(("KEY", "VALUE"), rows))
     else:
         print(table(("KEY",), [(escaped(entry.key),) for entry in shown]))
@@ -286,7 +282,7 @@ def show(
     elif output == "raw":
         print_raw(shown)
     else:
-        rows = [tuple(repr(part) if isinstance(part, float) else escaped(part) for part in one) for one in shown]
+        rows = [tuple(repr(part) if isinstance(part, float) else _cell(part) for part in one) for one in shown]
         print(table(headings, rows))
     if kind == "none":
         raise typer.Exit(EXIT_FAILURE)
@@ -441,11 +437,8 @@ def print_raw_entries(entries: Sequence[Entry | RangeEntry], with_values: bool) 
     print_raw((entry.key, entry.value) if with_values else (entry.key,) for entry in entries)
 
 
-def escaped(content: bytes | None) -> str:
-    r"""Format bytes for a table: printable text unchanged, backslashes doubled, anything else as \n or \xff."""
-    if content is None:
-        return ABSENT
-    return printable(content.replace(b"\\", b"\\\\").decode("utf-8", "backslashreplace").translate(_LATIN))
+def _cell(value: bytes | None) -> str:
+    return ABSENT if value is None else escaped(value)
 
 
 def _entry_as_json(entry: Entry, with_value: bool) -> dict[str, Any]:

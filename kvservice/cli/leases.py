@@ -20,7 +20,8 @@ from kvservice.cli.connection import Connection, connects
 from kvservice.cli.ctl import Output, table
 from kvservice.cli.durations import duration_parser
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import KeyTimeout, as_json, escaped, with_client
+from kvservice.cli.keys import KeyTimeout, as_json, with_client
+from kvservice.settings.printable import escaped
 
 if TYPE_CHECKING:
     from redan_client import Client

@@ -30,9 +30,10 @@ from kvservice.cli.connection import Connection, connects
 from kvservice.cli.ctl import Output
 from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import KeyTimeout, as_json, escaped, with_client
+from kvservice.cli.keys import KeyTimeout, as_json, with_client
 from kvservice.cli.leases import LEASE_TTL_SECONDS_MAX
 from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE
+from kvservice.settings.printable import escaped
 
 if TYPE_CHECKING:
     from redan_client import Client, Lock

@@ -22,12 +22,11 @@ from kvservice.cli.keys import (
     ValueOutput,
     argument_bytes,
     as_json,
-    escaped,
     print_raw_entries,
     with_client,
 )
 from kvservice.cli.typed import Escapes
-from kvservice.settings.printable import printable
+from kvservice.settings.printable import escaped, printable
 
 if TYPE_CHECKING:
     from redan_client import Client, RangeEntry

@@ -94,7 +94,7 @@ def _directive(line: str, place: str) -> Directive:
     words = split_inline(line.encode())
     if words is None:
         raise ConfigError([f"{place}: unbalanced quotes"])
-    if "\0" in line or any(b"\0" in word for word in words):
+    if any(b"\0" in word for word in words):
         raise ConfigError([f"{place}: the line holds a zero byte"])
     try:
         name, *arguments = (word.decode() for word in words)

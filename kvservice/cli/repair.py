@@ -19,9 +19,9 @@ from kvservice.cli.connection import Connection, checked, connects
 from kvservice.cli.ctl import Output, attempt, table
 from kvservice.cli.durations import duration_option
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import as_json, escaped
+from kvservice.cli.keys import as_json
 from kvservice.cli.settings import EXIT_FAILURE
-from kvservice.settings.printable import printable
+from kvservice.settings.printable import escaped, printable, quoted
 from kvservice.settings.values import parse_member_name
 
 EXPIRY_TIME_MAX_MS: Final = 253_402_300_799_000
@@ -134,9 +134,9 @@ def _described(value: Any) -> str:
     if value.type != "string":
         text = f"{value.type} of {value.length} {digest}"
     elif value.length > len(value.beginning):
-        text = f'"{escaped(value.beginning)}"... of {value.length} bytes {digest}'
+        text = f"{quoted(value.beginning)}... of {value.length} bytes {digest}"
     else:
-        text = f'"{escaped(value.beginning)}"'
+        text = quoted(value.beginning)
     if value.deadline_ms:
         ends = datetime.fromtimestamp(min(value.deadline_ms, EXPIRY_TIME_MAX_MS) / 1000, UTC)
         text += f" until {ends.isoformat(timespec='milliseconds')}"

@@ -12,16 +12,15 @@ from typing import Final, NoReturn
 
 from kvservice.cli.complaint import complain
 from kvservice.settings.config import SECTIONS, SETTINGS
-from kvservice.settings.durations import UNIT_SECONDS, parse_with_units
-from kvservice.settings.env_file import is_env_file, note_on_lost_variables
-from kvservice.settings.rows import ENVIRONMENT_PREFIX, Setting
+from kvservice.settings.durations import UNIT_SECONDS
+from kvservice.settings.env_file import is_env_file
+from kvservice.settings.rows import Setting
 from kvservice.settings.sources import (
     CONFIG_VARIABLE,
     NAMES,
     ConfigError,
     Loaded,
     file_of_settings,
-    flag_of,
     load_config,
     unknown_name,
 )
@@ -144,7 +143,7 @@ def parse(
     ``own_flags`` are those that the caller has parsed already. They are suggested for a misspelt flag too.
     """
     chosen, rest = parser.parse_known_args(arguments)
-    flags = {name: _in_own_unit(name, value) for name, value in vars(chosen).items() if name in NAMES}
+    flags = {name: value for name, value in vars(chosen).items() if name in NAMES}
     problems: list[str] = []
     known = [option for action in parser._actions for option in action.option_strings if option.startswith("--")]
     for argument in rest:
@@ -162,27 +161,9 @@ def parse(
         raise ConfigError([f"unexpected argument '{chosen.file}': --config names the file of settings already"])
     else:
         loaded = _load_file(file_of_settings("FILE", chosen.file), flags, environ)
-    # Do not warn about a lost .env variable if another source has set the same setting.
-    given = [
-        ENVIRONMENT_PREFIX + name.upper() for name, (setting, _) in NAMES.items() if setting.field in loaded.places
-    ]
-    for note in filter(None, (*loaded.notes, note_on_lost_variables({*environ, *given}))):
+    for note in loaded.notes:
         complain(note)
     return loaded, chosen
-
-
-def _in_own_unit(name: str, value: str) -> str:
-    """Convert a duration such as `2s` to the unit in which its setting counts; return any other value unchanged."""
-    unit = NAMES[name][0].unit
-    if unit not in UNIT_SECONDS or not any(map(str.isalpha, value)):
-        return value
-    try:
-        count = parse_with_units(value) / UNIT_SECONDS[unit]
-    except ValueError as error:
-        raise ConfigError([f"{flag_of(name)}: {value!r} is {error}"]) from None
-    if count.denominator != 1:
-        raise ConfigError([f"{flag_of(name)}: {value!r} is not a whole number of {unit}"])
-    return str(count)
 
 
 def _unknown_flag(flag: str, known: Sequence[str]) -> str:

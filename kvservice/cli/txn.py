@@ -9,7 +9,7 @@ The first word of a line says whether it is a condition or a command::
     then SET greeting "good bye"     runs if all conditions hold: any command of the Redis API
     else GET greeting                runs if any condition fails
 
-cli/typed splits a line into words. Empty lines and lines that begin with # are ignored.
+A line is split into words as redis-cli does it. Empty lines and lines that begin with # are ignored.
 
 Guarantees: the exit code is 0 if all conditions held and every command succeeded, 2 for a usage error, else 1.
     Nothing is sent until every line has been parsed.
@@ -31,10 +31,10 @@ from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output, table
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import ABSENT, Database, KeyTimeout, escaped, read_file, with_client
+from kvservice.cli.keys import ABSENT, Database, KeyTimeout, read_file, with_client
 from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.cli.typed import words_of
-from kvservice.settings.printable import printable_json
+from kvservice.settings.printable import escaped, printable_json
 
 if TYPE_CHECKING:
     from redan_client import Client, TransactionResult
@@ -104,7 +104,7 @@ def _statements_in(lines: list[bytes]) -> list[Statement]:
     statements: list[Statement] = []
     for number, line in enumerate(lines, 1):
         try:
-            words = [] if line.lstrip().startswith(b"#") else words_of(line)
+            words = words_of(line)
             if words:
                 statements.append(_statement_of(words))
         except ValueError as error:

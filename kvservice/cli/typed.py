@@ -1,6 +1,7 @@
-r"""Parses keys and values that a user types: the escapes that tables show (``\n``, ``\x00``), and quoted words.
+r"""Parses what a user types: the lines of `ctl exec` and `ctl txn`, and arguments with escapes (``\n``, ``\x00``).
 
-Guarantees: ``unescaped`` reverses ``escaped`` (cli/keys). An invalid escape is rejected and named in the error.
+Guarantees: a line has the words that redis-cli finds in it. ``unescaped`` reverses ``escaped`` (settings/printable),
+    and rejects an invalid escape.
 Leaves to the caller: deciding whether to interpret escapes. Without --escapes, a shell argument is taken literally.
 """
 
@@ -8,15 +9,18 @@ from __future__ import annotations
 
 import os
 import re
+from codecs import BOM_UTF8
 from typing import Annotated, Final
 
 import typer
 
+from kvservice.settings.printable import ESCAPES, printable
+from kvservice.settings.written_text import NOT_UTF8
+
 Escapes = Annotated[bool, typer.Option("--escapes", help=r"Interpret escapes such as \n, \x00 and \\ in arguments.")]
 
-_NAMED: Final = {b"\\": b"\\", b'"': b'"', b"n": b"\n", b"r": b"\r", b"t": b"\t"}
-_ESCAPE: Final = re.compile(rb'\\(x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|[\\"nrt]|.?)', re.DOTALL)
-_WORD: Final = re.compile(rb"""[ \t]*(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|([^\s"']\S*))(?=[ \t]|$)""")
+_NAMED: Final = {escape.encode(): character.encode() for character, escape in ESCAPES.items()}
+_ESCAPE: Final = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|.?)", re.DOTALL)
 
 
 def typed(text: str, escapes: bool) -> bytes:
@@ -31,28 +35,24 @@ def unescaped(text: bytes) -> bytes:
 
 
 def _decode_escape(found: re.Match[bytes]) -> bytes:
-    code = found[1]
-    if code in _NAMED:
-        return _NAMED[code]
-    if len(code) < 3:
-        shown = found[0].decode("utf-8", "backslashreplace")
-        raise ValueError(f'{shown} is not a valid escape; use \\\\, \\", \\n, \\r, \\t, \\xHH, \\uHHHH and \\UHHHHHHHH')
-    number = int(code[1:], 16)
-    return bytes([number]) if code[:1] == b"x" else chr(number).encode("utf-8", "surrogatepass")
+    if found[1]:
+        return bytes([int(found[1], 16)])
+    if found[0] not in _NAMED:
+        raise ValueError(f"{printable(found[0])} is not a valid escape; use {', '.join(ESCAPES.values())} and \\xHH")
+    return _NAMED[found[0]]
 
 
 def words_of(line: bytes) -> list[bytes]:
-    """Split a line into words: unquoted, in "double quotes" with escapes, or literal in 'single quotes'.
+    """Return the words of a line, which has none if it is a comment. Raise ValueError.
 
-    Raises ValueError.
+    The line is not decoded, because redis-cli takes any bytes too.
     """
-    words: list[bytes] = []
-    line, at = line.rstrip(), 0
-    while at < len(line):
-        found = _WORD.match(line, at)
-        if found is None:
-            raise ValueError(f"unbalanced quotes after {line[:at].decode('utf-8', 'backslashreplace')!r}")
-        quoted, literal, bare = found.groups()
-        words.append(unescaped(quoted) if quoted is not None else literal if literal is not None else bare)
-        at = found.end()
+    from kvservice.protocol.strict_parser import split_inline  # imported late, because most commands read no lines
+
+    if b"\0" in line:
+        raise ValueError(NOT_UTF8)
+    line = line.removeprefix(BOM_UTF8).strip()
+    words = [] if line.startswith(b"#") else split_inline(line)
+    if words is None:
+        raise ValueError("a quote is not closed, or there is no space after a closing quote")
     return words

@@ -24,7 +24,7 @@ from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.health.answers import Activity, ClientRow, SlowRow, SnapshotList, SnapshotRow
 from kvservice.node.client_line import last_command
 from kvservice.node.this_node import ThisNode
-from kvservice.settings.printable import printable
+from kvservice.settings.printable import escaped, printable
 from persistence.disk import Disk
 from persistence.snapshot_files import list_snapshots
 
@@ -146,6 +146,4 @@ class Inspection:
 
 
 def _text(content: bytes) -> str:
-    return printable(content[:TEXT_BYTES_MAX].decode("utf-8", "backslashreplace")) + "…" * (
-        len(content) > TEXT_BYTES_MAX
-    )
+    return escaped(content[:TEXT_BYTES_MAX]) + "…" * (len(content) > TEXT_BYTES_MAX)

@@ -12,8 +12,8 @@ from contextlib import contextmanager, suppress
 from time import monotonic
 from typing import Final
 
-from kvservice.migration.rdb_reader import Refusal, shown
-from kvservice.settings.printable import printable
+from kvservice.migration.rdb_reader import Refusal
+from kvservice.settings.printable import printable, quoted
 
 LINE_SECONDS: Final = 10.0
 CLEAR_LINE: Final = "\r\x1b[K"
@@ -53,7 +53,7 @@ class Display:
         place = "" if refusal.database is None else f"db{refusal.database} "
         # A closed pipe, as with `| head`, must not abort the import.
         with suppress(BrokenPipeError):
-            print(f"{place}{shown(refusal.key)}: {printable(refusal.reason)}", flush=True)
+            print(f"{place}{quoted(refusal.key)}: {printable(refusal.reason)}", flush=True)
 
     @contextmanager
     def bar(self, title: str, total: int | None, unit: str = "bytes") -> Iterator[Callable[[int], None]]:

@@ -9,7 +9,6 @@ Reference: redis/src/aof.c, aofLoadManifestFromFile.
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -19,7 +18,8 @@ from kvservice.migration.buffer import READ_BYTES, Buffer
 from kvservice.migration.command_reader import CommandReader, Write
 from kvservice.migration.errors import MigrationError, TruncatedError
 from kvservice.migration.rdb_reader import HEADER_BYTES, Part, RdbReader, Refusal, is_rdb
-from kvservice.settings.written_text import read_written
+from kvservice.protocol.strict_parser import split_inline
+from kvservice.settings.written_text import read_lines
 from persistence.snapshot_format import MAGIC as SNAPSHOT_MAGIC
 
 MANIFEST_BYTES_MAX: Final = READ_BYTES
@@ -104,14 +104,14 @@ def _named_in(manifest: Path) -> list[Path]:
     """Return the base file, then the incremental files. History files (type "h") are contained in the base."""
     by_type: dict[str, list[Path]] = {"b": [], "i": [], "h": []}
     try:
-        lines = read_written(manifest, MANIFEST_BYTES_MAX).splitlines()
+        lines = read_lines(manifest, MANIFEST_BYTES_MAX)
     except ValueError as error:
         raise MigrationError(f"{manifest}: it is not a manifest: {error}") from None
     for number, line in enumerate(map(str.strip, lines), start=1):
         if not line or line.startswith("#"):
             continue
         try:
-            words = shlex.split(line)
+            words = [os.fsdecode(word) for word in split_inline(line.encode()) or ()]
             fields = dict(zip(words[::2], words[1::2], strict=True))
             # with_name refuses a path, so a manifest cannot name a file outside its directory.
             by_type[fields["type"]].append(manifest.with_name(fields["file"]))

@@ -22,12 +22,13 @@ from typing import Any, Final, NamedTuple
 from kvservice.commands.generic.dump import FOOTER_BYTES
 from kvservice.migration.buffer import Buffer
 from kvservice.migration.errors import MigrationError
-from kvservice.migration.rdb_reader import KEY_METADATA, Library, Part, RdbReader, Refusal, can_read, shown
+from kvservice.migration.rdb_reader import KEY_METADATA, Library, Part, RdbReader, Refusal, can_read
 from kvservice.migration.source import CHANGES, CLOSED, Pipeline, RefusedError, Source, change_count, check_server
 from kvservice.migration.source_memory import SourceMemory
 from kvservice.rdb import file as rdb
 from kvservice.rdb.strings import encoded_length
 from kvservice.rdb.versions import VALKEY_9, unknown_in
+from kvservice.settings.printable import quoted
 
 SCAN_KEYS: Final = 1000
 """The source takes about a millisecond for this many."""
@@ -212,7 +213,7 @@ class KeyReader:
                 dumps = self._read(some, in_ranges=in_ranges) if len(some) > 1 else [self._read_one(some[0])]
             except ConnectionResetError:
                 raise ConnectionAbortedError(
-                    f"{CLOSED} while db{database} {shown(some[0].key[:100])} was read; its log says why "
+                    f"{CLOSED} while db{database} {quoted(some[0].key[:100])} was read; its log says why "
                     "(client-output-buffer-limit?)"
                 ) from None
             for each, dump in zip(some, dumps, strict=True):
@@ -280,7 +281,7 @@ class KeyReader:
         if size_bytes is not None:
             if is_string and size_bytes > self._memory.value_bytes_max and (dump := self._read_long(key, size_bytes)):
                 return dump
-            self._memory.admit(f"reading db{self._database} {shown(key[:100])}", size_bytes)
+            self._memory.admit(f"reading db{self._database} {quoted(key[:100])}", size_bytes)
         return self._read([measured], in_ranges=False)[0]
 
     def _read_long(self, key: bytes, size_bytes: int) -> Dump | None:

@@ -27,6 +27,7 @@ from kvservice.rdb.listpack import texts_of_listpack
 from kvservice.rdb.strings import BadPayload, CutShort, byte_at, encoded_length, encoded_string, length_at, string_at
 from kvservice.rdb.values import ARRAY, HASH, MODULE, ZIPMAP
 from kvservice.rdb.versions import NEWER_TYPES, OPCODE_MIN, REDIS_8_10, VALKEY_9, own_type, unknown_in
+from kvservice.settings.printable import quoted
 
 BATCH_BYTES: Final = 256 * 1024
 """Measured uncompressed, because this many compressed bytes can hold ten million list elements."""
@@ -262,7 +263,7 @@ class RdbReader:
         if number < OPCODE_MIN:
             # Only the bytes at hand are read, because a length after an unknown byte may be anything.
             with suppress(BadPayload):
-                place = f"the key {shown(string_at(self._buffer.content, self._buffer.at)[0][:100])}"
+                place = f"the key {quoted(string_at(self._buffer.content, self._buffer.at)[0][:100])}"
         return MigrationError(
             f"it is damaged or too new: {place} at byte {offset} has {unknown_in(number, self._version)}"
         )
@@ -383,7 +384,7 @@ def _refusals_of_indexes(items: list[Item], version: int) -> Iterator[Refusal]:
         for option in options:
             yield Refusal(None, name, f"an index: {option}, which Redan does not support")
         for alias in aliases:
-            yield Refusal(None, alias, f"an alias of the index {shown(name)}; FT.ALIASADD adds it")
+            yield Refusal(None, alias, f"an alias of the index {quoted(name)}; FT.ALIASADD adds it")
 
 
 def _is_document_at(content: bytes, at: int) -> tuple[bool, int]:
@@ -404,9 +405,3 @@ def _lacking(module_type: str) -> str:
 
 def _record(head: bytes, elements: list[bytes]) -> bytes:
     return b"".join([head, encoded_length(len(elements)), *elements])
-
-
-def shown(key: bytes) -> str:
-    """Return a key in quotes, as redis-cli takes it."""
-    escaped = re.sub(rb'["\\]', rb"\\\g<0>", key)
-    return '"' + re.sub(rb"[^ -~]", lambda found: b"\\x%02x" % found[0][0], escaped).decode() + '"'

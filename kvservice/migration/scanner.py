@@ -26,13 +26,14 @@ from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.key_reader import SCAN_KEYS, Dump, KeyReader, key_counts, parts_of
 from kvservice.migration.loader import Loader, Progress
-from kvservice.migration.rdb_reader import Library, Part, Refusal, shown
+from kvservice.migration.rdb_reader import Library, Part, Refusal
 from kvservice.migration.replica import POLL_SECONDS, QUIET_SECONDS, RECONNECTS_MAX, SILENCE_SECONDS_MAX
 from kvservice.migration.source import CHANGES, RefusedError, Source, change_count
 from kvservice.migration.source_memory import SourceMemory
 from kvservice.migration.stream_watch import StreamWatch
 from kvservice.migration.switch import Switch
 from kvservice.migration.tracking import Tracking
+from kvservice.settings.printable import quoted
 
 ROUND_SECONDS: Final = 0.1
 """The shortest round, so that a key which changes all the time is copied at most ten times a second."""
@@ -338,7 +339,7 @@ class Scanner:
             if key not in self._warned and len(self._warned) < LARGE_WARNINGS_MAX:
                 self._warned.add(key)
                 self._display.say(
-                    f"warning: db{database} {shown(key[:100])} has {len(payload or b''):,} bytes and is copied whole "
+                    f"warning: db{database} {quoted(key[:100])} has {len(payload or b''):,} bytes and is copied whole "
                     f"when it changes; that took {seconds:.1f} s, which the switch may take longer"
                 )
 

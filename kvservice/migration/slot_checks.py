@@ -19,10 +19,11 @@ from kvservice.errors import CrossSlot, NotWithShards, RequestError
 from kvservice.keyspace.slots import NO_SLOT, SLOTS, slot_of
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.files import Files
-from kvservice.migration.rdb_reader import Keys, Piece, shown
+from kvservice.migration.rdb_reader import Keys, Piece
 from kvservice.migration.rewriting import Command, rewritten
 from kvservice.protocol.table import CommandTable
 from kvservice.rdb.file import keys_in
+from kvservice.settings.printable import quoted
 from kvservice.state_machine.slot_check import slot_of_command
 
 OF_WHOLE_SLOTS: Final = frozenset({b"SFLUSH", b"TRIMSLOTS"})
@@ -73,8 +74,8 @@ def _slots_in(files: Files, advance: Callable[[int], None]) -> Iterator[int]:
                         yield slot
                     elif [word.upper() for word in args[:2]] != [b"FUNCTION", b"LOAD"]:
                         raise MigrationError(
-                            f"{files.path}: its command {shown(args[0][:100])} is not within one slot, so it cannot be "
-                            f"replayed beside other files or into several shards; {SAVE_INSTEAD}"
+                            f"{files.path}: its command {quoted(args[0][:100])} is not within one slot, so it cannot "
+                            f"be replayed beside other files or into several shards; {SAVE_INSTEAD}"
                         )
 
 

@@ -24,12 +24,13 @@ from kvservice.documents.spelling import SpellingError
 from kvservice.errors import RequestError
 from kvservice.migration.document_floats import split_floats
 from kvservice.migration.errors import MigrationError
-from kvservice.migration.rdb_reader import Keys, Library, Piece, shown
+from kvservice.migration.rdb_reader import Keys, Library, Piece
 from kvservice.rdb import expiring_hashes, streams
 from kvservice.rdb.documents import is_document, read_document
 from kvservice.rdb.file import head_at, keys_in
 from kvservice.rdb.strings import BadPayload
 from kvservice.rdb.values import reader_of
+from kvservice.settings.printable import quoted
 from kvservice.structures.streams import ID_BYTES, Group, Stream, parts_of_id, texts_in
 from replication.feature_level import NEWEST_LEVEL
 
@@ -193,7 +194,7 @@ class _Collection:
                     self._count += 1
                     self._last_element_ms = max(self._last_element_ms, due_ms)
                     yield self._detail(
-                        f"expiring field {shown(name)}", f"{len(value):,} bytes", _digest([value]), due_ms
+                        f"expiring field {quoted(name)}", f"{len(value):,} bytes", _digest([value]), due_ms
                     )
 
     def _add_stream(self, body: bytes, *, is_last: bool) -> Iterator[Summary]:
@@ -209,19 +210,19 @@ class _Collection:
         else:
             yield self._detail("counters", "", None)
         for name, group in stream.groups.shared.items():
-            yield from self._of_group(f"group {shown(name)}", group)
+            yield from self._of_group(f"group {quoted(name)}", group)
         if (idempotence := stream.idempotence) is not None:
             for producer, ids in idempotence.producers():
                 for text, entry_id in ids.items():
                     due_ms = min(NEVER, parts_of_id(entry_id)[0] + 1000 * idempotence.duration_s)
-                    title, entry = f"idempotent id {shown(text)} of {shown(producer)}", _shown_id(entry_id)
+                    title, entry = f"idempotent id {quoted(text)} of {quoted(producer)}", _shown_id(entry_id)
                     yield self._detail(title, entry, _digest([entry]), due_ms)
 
     def _of_group(self, title: str, group: Group) -> Iterator[Summary]:
         yield self._value(title, f"delivered up to {_shown_id(group.last_id)}")
         yield self._value(f"{title}, entries-read", "unknown" if group.read is None else str(group.read), ENTRIES_READ)
         for name in group.consumers.shared:
-            yield self._value(f"{title}, consumer {shown(name)}", "", CONSUMER)
+            yield self._value(f"{title}, consumer {quoted(name)}", "", CONSUMER)
         owners = ((entry_id.to_bytes(ID_BYTES), entry.consumer) for entry_id, entry in group.pending)
         yield self._detail(f"{title}, pending entries", f"{len(group.pending):,}", _digest(owners))
         deliveries = ((entry_id.to_bytes(ID_BYTES), entry.time_ms, entry.times) for entry_id, entry in group.pending)

@@ -16,6 +16,7 @@ from kvservice.errors import RequestError
 from kvservice.protocol.scopes import without_scope
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.settings.config import SETTINGS
+from kvservice.settings.printable import escaped
 
 REDACTED: Final = b"(redacted)"
 OPTIONS_WITH_SECRETS: Final = {
@@ -71,7 +72,7 @@ def as_one_command(table: CommandTable, args: Args) -> Args:
 
 def logged_keys(keys: Iterable[bytes]) -> str:
     """Return the beginnings of the first keys, for the debug log."""
-    return b" ".join(key[:LOGGED_KEY_BYTES] for key in islice(keys, LOGGED_KEYS)).decode("utf-8", "backslashreplace")
+    return " ".join(escaped(key[:LOGGED_KEY_BYTES]) for key in islice(keys, LOGGED_KEYS))
 
 
 def logged_command(table: CommandTable, args: Args) -> dict[str, object]:

@@ -6,7 +6,7 @@ Guarantees: the text has no control, invisible or direction-changing characters 
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from sys import maxsize
 from typing import Final, cast
 
@@ -23,13 +23,13 @@ from kvservice.protocol.reply import (
     Status,
     Verbatim,
 )
+from kvservice.settings.printable import printable, quoted
 
 LINES_MAX: Final = 1000
 BYTES_MAX: Final = 64 * 1024
 """For all strings of a reply together, before escaping."""
 DEPTH_MAX: Final = 20
 """Only a script nests its reply deeper."""
-ESCAPES: Final = {"\n": r"\n", "\r": r"\r", "\t": r"\t", "\a": r"\a", "\b": r"\b", '"': r"\"", "\\": r"\\"}
 
 
 def printed(reply: Reply) -> tuple[str, bool]:
@@ -41,16 +41,6 @@ def printed(reply: Reply) -> tuple[str, bool]:
 def printed_whole(reply: Reply) -> str:
     """Return the text of a reply without any limit. A node must not use this."""
     return "\n".join(_Printer(maxsize, maxsize, maxsize).lines(reply, 0))
-
-
-def _escaped(value: bytes, also: str = "") -> str:
-    text = value.decode("utf-8", "surrogateescape")
-    special = (one for one in set(text) if one in also or not one.isprintable())
-    return text.translate({ord(one): ESCAPES.get(one) or _in_hex(one) for one in special})
-
-
-def _in_hex(character: str) -> str:
-    return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
 
 
 class _Printer:
@@ -80,7 +70,7 @@ class _Printer:
     def _scalar(self, reply: Reply) -> str:
         match reply:
             case bytes() if type(reply) is bytes:
-                return self._string(reply, '"')
+                return self._string(reply, quoted)
             case bool():
                 return "(true)" if reply else "(false)"
             case int():
@@ -95,9 +85,9 @@ class _Printer:
                 return "(nil)"
         raise TypeError(f"{type(reply).__name__} cannot be printed")
 
-    def _string(self, value: bytes, quote: str = "") -> str:
+    def _string(self, value: bytes, show: Callable[[bytes], str] = printable) -> str:
         start = self._start_of(value)
-        text = quote + _escaped(start, quote and '"\\') + quote
+        text = show(start)
         return text if len(start) == len(value) else f"{text}… ({len(value) - len(start):,} more bytes)"
 
     def _start_of(self, value: bytes) -> bytes:
@@ -111,7 +101,7 @@ class _Printer:
         shown = lines[: max(1, self._lines_left)]
         self._lines_left -= len(shown)
         self.is_truncated |= len(shown) < len(lines)
-        return [*map(_escaped, shown)]
+        return [*map(printable, shown)]
 
     def _numbered(
         self, elements: Iterable[Reply | tuple[Reply, Reply]], count: int, mark: str, depth: int

@@ -42,6 +42,22 @@ def parse_with_units(text: str) -> Fraction:
     raise ValueError("not a duration; write one such as 500ms, 30s, 1h30m or 2d")
 
 
+def in_unit(text: str, unit: str) -> str:
+    """Convert a duration such as `2s` to the unit in which a setting counts. Raises ValueError.
+
+    A plain number, and the value of a setting that is no duration, are returned unchanged.
+    """
+    if unit not in UNIT_SECONDS or not any(map(str.isalpha, text)):
+        return text
+    try:
+        count = parse_with_units(text) / UNIT_SECONDS[unit]
+    except ValueError as error:
+        raise ValueError(f"{text!r} is {error}") from None
+    if count.denominator != 1:
+        raise ValueError(f"{text!r} is not a whole number of {unit}")
+    return str(count)
+
+
 def format_duration(seconds: float) -> str:
     """Write seconds with the largest unit that divides them."""
     exact = Fraction(str(seconds))

@@ -1,7 +1,7 @@
 """Maps Redis's configuration parameters to Redan's settings, for CONFIG GET and CONFIG SET.
 
 Guarantees: values are formatted as in Redis (sizes in bytes, yes and no). CONFIG SET applies all of its arguments or
-    none, and its errors have the text of Redis 7.
+    none, and its errors have the text of Redis 7. Unlike in Redis, a duration may have a unit.
 Leaves to the caller: parameters with a fixed value, glob patterns, encoding the reply, and acting on the changed fields
     that `change_redis_settings` returns.
 Reference: Redis `config.c`; the texts and formats are those that redis-server 7.0.15 replies with.
@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from pydantic import ValidationError
 
 from kvservice.settings.config import SETTINGS, Config
+from kvservice.settings.durations import in_unit
 from kvservice.settings.rows import SECRET_CHARACTERS_MAX
 from kvservice.settings.values import format_switch, parse_integer, parse_size, parse_switch
 
@@ -156,6 +157,11 @@ def change_redis_settings(
     return frozenset(field for field, old in before.items() if getattr(config, field) != old)
 
 
+def without_unit(name: str, value: str) -> str:
+    """Return an accepted value of CONFIG SET as a node of any release takes it: a duration as a plain number."""
+    return in_unit(value, SETTINGS[REDIS_SETTINGS[name].field].unit) if name in REDIS_SETTINGS else value
+
+
 def is_same(value: str, present: str) -> bool:
     """Return whether a value equals the current one, ignoring the case of keywords and the unit of sizes."""
     if present.isdigit():
@@ -221,7 +227,7 @@ def _read(row: RedisSetting, text: str) -> object:
 def _read_number(row: RedisSetting, text: str) -> int:
     setting = SETTINGS[row.field]
     try:
-        number = parse_integer(text) if setting.kind == "whole" else parse_size(text)
+        number = parse_integer(in_unit(text, setting.unit)) if setting.kind == "whole" else parse_size(text)
     except ValueError as error:
         what = (
             "argument couldn't be parsed into an integer"

@@ -3,12 +3,14 @@
 Guarantees: an unknown name is an error that suggests the closest known name. The error for an invalid value names its
     source and the allowed values. All problems are reported together, and secrets are never shown. Whitespace around a
     value is stripped in every source, and so are quotes, except around a secret. Paths are interpreted by
-    settings/written_paths. A port without a host in cluster_addr gets the hosts of resp_addr.
+    settings/written_paths. A duration may have a unit in every source. A port without a host in cluster_addr gets the
+    hosts of resp_addr.
 Leaves to the caller: splitting a command line into flags (kvservice.cli.settings) and printing `ConfigError.problems`.
 Precedence: flag, then REDAN_… variable, then TOML or environment file (`--config` or REDAN_CONFIG), then default.
 """
 
 import re
+import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -17,12 +19,19 @@ from typing import Any, Final, NamedTuple
 from pydantic import ValidationError
 
 from kvservice.settings.config import REMOVED_SETTINGS, SETTINGS, Config
+from kvservice.settings.durations import in_unit
 from kvservice.settings.env_file import is_env_file, read_variables
 from kvservice.settings.rows import ENVIRONMENT_PREFIX, Setting
-from kvservice.settings.toml_file import read_table
 from kvservice.settings.values import REDIS_WORDS, parse_listening
 from kvservice.settings.written_paths import path_of
-from kvservice.settings.written_text import BYTE_ORDER_MARK, SECRET_FILE_BYTES_MAX, bare, read_written, unquoted
+from kvservice.settings.written_text import (
+    BYTE_ORDER_MARK,
+    CONFIG_FILE_BYTES_MAX,
+    bare,
+    read_lines,
+    read_secret,
+    unquoted,
+)
 
 CONFIG_VARIABLE: Final = "REDAN_CONFIG"
 # For tests only: kvservice.process.server reads it, and kills the process at the named crash point.
@@ -33,6 +42,7 @@ LOCK_TOKEN_VARIABLE: Final = "REDAN_LOCK_TOKEN"  # `redan ctl lock` sets it for 
 NON_SETTING_VARIABLES: Final = frozenset(
     {CONFIG_VARIABLE, CRASH_POINT_VARIABLE, COMPILED_VARIABLE, LOCK_TOKEN_VARIABLE}
 )
+LIST_KINDS: Final = frozenset({"listening", "optional listening", "addresses", "host names", "members"})
 # The parsers of these types explain what is wrong, so their own message is shown.
 EXPLAINED_KINDS: Final = frozenset(
     {"listening", "optional listening", "optional address", "addresses", "host names", "members"}
@@ -204,7 +214,8 @@ def _from_file(path: Path | None, problems: list[str]) -> Iterator[Given]:
 
 
 def _from_toml_file(path: Path) -> Iterator[Given]:
-    for name, value in read_table(path).items():
+    # The final newline makes the parser report a line number for an unclosed quote too.
+    for name, value in tomllib.loads("\n".join([*read_lines(path, CONFIG_FILE_BYTES_MAX), ""])).items():
         yield Given(name.replace("-", "_"), value, f"{path}: {name}", f"file {path}", str)
 
 
@@ -241,7 +252,9 @@ def _resolve(source: Iterable[Given], problems: list[str]) -> dict[str, Given]:
 
 
 def _normalize(setting: Setting, given: Given) -> tuple[object, str]:
-    """Strip whitespace and quotes from a value; also return a warning if it looks wrong. Raises ValueError."""
+    """Return a value of any source as Config takes it, and a warning if it looks wrong. Raises ValueError."""
+    if isinstance(given.value, list) and setting.kind in LIST_KINDS:
+        return ",".join(map(str, given.value)), ""
     if not isinstance(given.value, str):
         return given.value, ""
     if setting.kind in ("directory", "file"):
@@ -251,7 +264,7 @@ def _normalize(setting: Setting, given: Given) -> tuple[object, str]:
             raise ValueError(f"{given.value!r} is refused: {error}") from None
     text = bare(given.value)
     if not setting.secret:
-        return unquoted(text), ""
+        return in_unit(unquoted(text), setting.unit), ""
     if not text:  # as from a template or a shell variable that was not filled in
         return text, "the value is empty, so this secret is not required; leave the setting out if that is intended"
     return text, "" if unquoted(text) == text else "the quotes around the value are a part of the secret"
@@ -273,7 +286,7 @@ def _read_secret(given: Given, problems: list[str]) -> str | None:
     path = str(given.value)
     try:
         path = path_of(path)[0]
-        secret = read_written(path, SECRET_FILE_BYTES_MAX)
+        secret = read_secret(path)
         if not secret:
             raise ValueError("it is empty")
         return secret

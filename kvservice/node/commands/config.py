@@ -43,6 +43,7 @@ from kvservice.settings.redis_names import (
     change_redis_settings,
     is_same,
     redis_settings,
+    without_unit,
 )
 from kvservice.settings.values import format_switch, parse_size
 from replication.feature_level import LEVEL_8
@@ -146,7 +147,11 @@ class _Wanted:
                 self.of_cluster[name] = stored_value(name, tried)
         self._tls = _load_tls(node, tried, [name for name, _value in settings if name in TLS_FILES])
         self._of_node = [(name, value) for name, value in settings if name not in self.of_cluster]
-        self.for_peers = [pair for pair in pairs if pair[0] in SENT_TO_PEERS and pair[0] not in self.of_cluster]
+        self.for_peers = [
+            (name, without_unit(name, value))
+            for name, value in pairs
+            if name in SENT_TO_PEERS and name not in self.of_cluster
+        ]
 
     def _takes_password(self, password: str) -> bool:
         """Note a new password for the cluster; return whether it is new. Raise NewerVersionNeeded."""

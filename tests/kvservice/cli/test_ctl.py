@@ -100,7 +100,7 @@ def test_cli_rejects_password_that_grpc_metadata_cannot_carry_without_revealing_
 def test_cli_rejects_utf16_password_file_and_names_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "password").write_text("secret", encoding="utf-16")
     assert run_command(["ctl", "members", "--password-file", str(tmp_path / "password")]) == 2
-    said = f"redan: {tmp_path}/password does not hold a password: it is in UTF-16; save it as UTF-8\n"
+    said = f"redan: {tmp_path}/password does not hold a password: it is not UTF-8 text; save it as UTF-8\n"
     assert capsys.readouterr().err == said
 
 
@@ -317,5 +317,5 @@ def test_cli_escapes_terminal_control_characters_in_server_error_messages(
     finally:
         server.stop(None)
     said = capsys.readouterr().err
-    assert "\\x1b[2Jall is well\\u202e" in said
+    assert "\\x1b[2Jall is well\\xe2\\x80\\xae" in said
     assert all(line.isprintable() for line in said.splitlines())

@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from kvservice.cli.keys import as_json, escaped
+from kvservice.cli.keys import as_json
 from kvservice.cli.program import run_command
 from kvservice.grpc.scan import PAGE_BYTES
+from kvservice.settings.printable import escaped
 from tests.kvservice.cli.terminal import Terminal
 from tests.kvservice.grpc.local_node import serving
 
@@ -50,7 +51,7 @@ async def test_cli_prints_binary_data_escaped_in_tables_and_as_base64_in_json(
 
 
 def test_cli_output_escapes_backslashes_and_control_characters_unambiguously() -> None:
-    assert escaped(b"a\\n\n\xc3\xa4\xe2\x80\xae\x1b[2J") == "a\\\\n\\nä\\u202e\\x1b[2J"
+    assert escaped(b"a\\n\n\xc3\xa4\xe2\x80\xae\x1b[2J") == "a\\\\n\\nä\\xe2\\x80\\xae\\x1b[2J"
     assert as_json("key", "ä\n".encode()) == {"key": "ä\n", "key_encoding": "utf-8"}
 
 

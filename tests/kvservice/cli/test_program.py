@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from kvservice.cli.inspect import ARGUMENT_BYTES_SHOWN, LoggedCommand, command_line, commands_of, quote, stamp
 from kvservice.cli.program import run_command
 from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.strict_parser import split_inline
 from kvservice.settings.config import SETTINGS
 from persistence.data_dir import DataDir
 from persistence.disk import RealDisk
@@ -129,7 +130,7 @@ def test_cli_escapes_terminal_control_characters_when_printing_raft_log(
     assert "grün" in line
     assert json.loads(line)["command"] == ["SET", key, "1"]
     assert run_command(["log", "no\x1b[31m\u202esuch"]) == 2
-    assert capsys.readouterr().err == "redan: no\\x1b[31m\\u202esuch: no such directory\n"
+    assert capsys.readouterr().err == "redan: no\\x1b[31m\\xe2\\x80\\xaesuch: no such directory\n"
 
 
 def test_cli_verify_accepts_cleanly_closed_data_directory(data_dir: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -250,9 +251,8 @@ def test_cli_exits_quietly_on_broken_pipe_when_printing_raft_log(tmp_path: Path)
 @given(st.binary(max_size=64))
 def test_argument_quoted_in_printed_raft_log_parses_back_to_original(argument: bytes) -> None:
     text = quote(argument)
-    assert text.isascii()
     assert text.isprintable()
-    assert eval("b" + text) == argument  # redis-cli's escapes are those of a bytes literal
+    assert split_inline(text.encode()) == [argument]
 
 
 @given(st.lists(st.lists(st.binary(max_size=20), min_size=1, max_size=4), max_size=6))

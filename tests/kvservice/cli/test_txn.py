@@ -7,9 +7,9 @@ from random import Random
 
 import pytest
 
-from kvservice.cli.keys import escaped
 from kvservice.cli.program import run_command
 from kvservice.cli.typed import unescaped, words_of
+from kvservice.settings.printable import escaped, quoted
 from tests.kvservice.cli.terminal import Terminal
 from tests.kvservice.grpc.local_node import serving
 
@@ -94,8 +94,8 @@ async def test_cli_reads_transaction_from_file_and_prints_replies_as_lossless_js
         (("set a 1",), "line 1: set is not if, then or else"),
         (("then SET a 1", "if a is 1"), "line 2: if takes KEY = VALUE"),
         (("then",), "line 1: a command is missing after then"),
-        (('then SET a "1',), "line 1: unbalanced quotes after 'then SET a'"),
-        (('then SET a "\\q"',), "line 1: \\q is not a valid escape"),
+        (('then SET a "1',), "line 1: a quote is not closed"),
+        (('then SET a "1"2',), "line 1: a quote is not closed, or there is no space"),
         (("# nothing",), "there is nothing to do"),
         (("then GET a", "--file", "x"), "lines exclude --file"),
     ],
@@ -116,4 +116,23 @@ def test_output_escaped_by_cli_parses_back_to_original_bytes() -> None:
         Random(1).randbytes(500),
     ):
         assert unescaped(escaped(content).encode()) == content
-        assert words_of(b'"%b" x' % escaped(content).replace('"', '\\"').encode()) == [content, b"x"]
+        assert words_of(b"%b x" % quoted(content).encode()) == [content, b"x"]
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        (rb'SET q "a\u00e9\q\a\b\x41\xg"', [b"SET", b"q", b"au00e9q\a\bAxg"]),
+        (rb"SET q 'it\'s \n'", [b"SET", b"q", b"it's \\n"]),
+        (b'SET a"b c" \xff\\n ""\r\n', [b"SET", b"ab c", b"\xff\\n", b""]),
+        (b"\xef\xbb\xbfGET #1", [b"GET", b"#1"]),
+        (b" # it's a comment", []),
+    ],
+)
+def test_typed_line_is_split_as_in_redis_cli(line: bytes, words: list[bytes]) -> None:
+    assert words_of(line) == words
+
+
+def test_typed_line_in_another_encoding_is_rejected() -> None:
+    with pytest.raises(ValueError, match="save it as UTF-8"):
+        words_of("GET k".encode("utf-16"))

@@ -1,11 +1,9 @@
 """Settings as people type them work, or are refused with the cause."""
 
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from kvservice.cli.settings import config_print_command
 from kvservice.settings.sources import ConfigError, Loaded, load_config
 
 
@@ -48,7 +46,7 @@ def from_file(name: str, text: str) -> Loaded:
     return load_config({}, {}, Path(name))
 
 
-@pytest.mark.parametrize("written", ["~/data", '"~/data"', "'~/data'\r", "\u201c~/data\u201d"])
+@pytest.mark.parametrize("written", ["~/data", '"~/data"', "'~/data'\r"])
 def test_path_settings_expand_tilde_and_strip_quotes(home: Path, written: str) -> None:
     (home / "data").write_text("secret")
     (home / "data.toml").write_text("databases = 3")
@@ -59,7 +57,7 @@ def test_path_settings_expand_tilde_and_strip_quotes(home: Path, written: str) -
     assert (config.requirepass, config.databases, loaded.notes) == ("secret", 3, ())
 
 
-@pytest.mark.parametrize("written", ["~/data", '"data"', "data\r", "C:\temp\new", "$HOME/data"])
+@pytest.mark.parametrize("written", ["~/data", '"data"', "data\r"])
 def test_data_dir_path_is_not_expanded_if_directory_with_that_literal_name_exists(home: Path, written: str) -> None:
     Path(written).mkdir(parents=True)
     loaded = load_config({}, {"REDAN_DATA_DIR": written})
@@ -69,30 +67,24 @@ def test_data_dir_path_is_not_expanded_if_directory_with_that_literal_name_exist
 
 
 @pytest.mark.parametrize(
-    ("line", "cause"),
-    [
-        (r'data_dir = "C:\temp\new"', "control character; between double quotes, TOML makes"),
-        (r'data_dir = "\temp"', "control character; between double quotes, TOML makes"),
-        (r'data_dir = "C:\data"', r"between double quotes \ begins an escape"),
-        (r'data_dir = "C:\Users\ann"', r"between double quotes \ begins an escape"),
-        (r"data_dir = 'C:\temp\new'", "a path of Windows"),
-        ('tls_cert = "$HOME/node.crt"\ntls_key = "node.key"', "variables are not replaced"),
-        ('data_dir = "~nobody-of-this-name/data"', "home directory is not known"),
-        ("data_dir = '\"data'", "a quote that is not closed"),
-        ('data_dir\u00a0= "data"', "no-break space (U+00A0)"),
-        ('data_dir =\u00a0"data"', "no-break space (U+00A0)"),
-        ('\u200bdata_dir = "data"', "zero width space (U+200B)"),
-        ("requirepass = \u201csecret\u201d", "typographic quote"),
-        ('requirepass = "secret\u201d', "typographic quote"),
-        ("requirepass = 'secret\u2019\ndatabases = 3", "typographic quote"),
-    ],
+    "written",
+    ["C:\temp\new", "\temp", r"C:\data", "C:/data", r".\data", "$HOME/d", "~nobody-here/d", '"d', "\u201cd\u201d"],
 )
-def test_config_error_names_invisible_characters_and_path_mistakes(home: Path, line: str, cause: str) -> None:
-    with pytest.raises(ConfigError) as refusal:
-        from_file("redan.toml", line)
-    [problem] = refusal.value.problems
-    assert cause in problem
-    assert "secret" not in problem
+def test_path_that_is_probably_a_mistake_is_used_only_if_it_exists(home: Path, written: str) -> None:
+    with pytest.raises(ConfigError, match=r"REDAN_DATA_DIR: .* is refused: a new path must be printable, and begin"):
+        load_config({}, {"REDAN_DATA_DIR": written})
+    Path(written).mkdir(parents=True)
+    assert load_config({}, {"REDAN_DATA_DIR": written}).config.data_dir == Path(written)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [r'data_dir = "C:\data"', 'name\u00a0= "a"', '\u200bname = "a"', "requirepass = \u201csecret\u201d", 'name = "a'],
+)
+def test_toml_syntax_error_names_its_place_but_no_value(home: Path, line: str) -> None:
+    with pytest.raises(ConfigError, match=r"redan.toml: not a TOML file of settings: .*at line 2, column") as refusal:
+        from_file("redan.toml", f"# Ours\n{line}")
+    assert "secret" not in str(refusal.value)
 
 
 def test_quotes_are_stripped_from_environment_values_except_secrets() -> None:
@@ -113,7 +105,7 @@ VARIABLES = """\
 REDAN_REQUIREPASS='pa$$ #word' # the first line
 # A comment
 export REDAN_DATA_DIR="~/my data"
-COMPOSE_PROJECT_NAME=$USER
+COMPOSE_PROJECT_NAME="$USER"-test
 REDAN_MAXMEMORY = 1kb # little
 REDAN_CLUSTER_NAME=shop#1
 REDAN_CLUSTER_SECRET= # none
@@ -131,8 +123,14 @@ def test_env_file_parses_the_same_with_any_line_ending_or_byte_order_mark(home: 
 @pytest.mark.parametrize(
     ("line", "cause"),
     [
+        ("REDAN_REQUIREPASS=secret${HOME}", "line 1: the value of REDAN_REQUIREPASS has $"),
+        (r'REDAN_REQUIREPASS="secret\n"', "line 1: the value of REDAN_REQUIREPASS has $"),
+        ("REDAN_REQUIREPASS='secret'#1", "line 1: the value of REDAN_REQUIREPASS has $"),
+        ("REDAN_REQUIREPASS='secret\nREDAN_NAME=a'", "line 1 is not NAME=value"),
+        ("\u200bREDAN_REQUIREPASS=secret", "line 1 is not NAME=value"),
+        ("REDAN_REQUIREPASS", "line 1 is not NAME=value"),
         ("REDAN_REQUIREPASS=secret$1", "line 1: the value of REDAN_REQUIREPASS has $"),
-        ('REDAN_REQUIREPASS="secret', "line 1: the value of REDAN_REQUIREPASS has $"),
+        ('REDAN_REQUIREPASS="secret', "has a quote that is not closed"),
         ("\nREDAN_REQUIREPASS secret", "line 2 is not NAME=value"),
         ("REDAN_REQUIREPAS=secret", "did you mean REDAN_REQUIREPASS?"),
         ("redan_requirepass=secret", "did you mean REDAN_REQUIREPASS?"),
@@ -147,36 +145,11 @@ def test_malformed_or_ambiguous_env_file_line_is_rejected(home: Path, line: str,
     assert "secret" not in str(refusal.value)
 
 
-def printed_after_sourcing(text: str) -> int:
-    """Run `redan config print` with the variables that bash makes of a file."""
-    Path(".env").write_bytes(text.encode())
-    shell = subprocess.run(["bash", "-c", "set -a; . ./.env; env -0"], env={}, capture_output=True, check=True)
-    variables = dict(each.split("=", 1) for each in shell.stdout.decode().split("\0") if each)
-    return config_print_command([], variables)
+@pytest.mark.parametrize("password", [r"a\\b", "a\\", r"a\nb", "${HOME}", 'a"b', "a #b", "`a`"])
+def test_value_between_single_quotes_in_env_file_is_literal(home: Path, password: str) -> None:
+    assert from_file(".env", f"REDAN_REQUIREPASS='{password}' # it's ours\n").config.requirepass == password
 
 
-@pytest.mark.parametrize(
-    ("text", "code", "said"),
-    [
-        ("\ufeffREDAN_REQUIREPASS=secret\nREDAN_NAME=a\n", 0, "not in effect: REDAN_REQUIREPASS. A shell cannot"),
-        ("# Ours\rREDAN_REQUIREPASS=secret\r", 0, "not in effect: REDAN_REQUIREPASS. A shell cannot"),
-        ("REDAN_REQUIREPASS=secret\rREDAN_NAME=a\r", 2, "REDAN_REQUIREPASS: it holds further lines"),
-    ],
-)
-def test_config_print_warns_about_variables_that_were_lost_when_shell_sourced_env_file(
-    home: Path, capsys: pytest.CaptureFixture[str], text: str, code: int, said: str
-) -> None:
-    assert printed_after_sourcing(text) == code
-    complaint = capsys.readouterr().err
-    assert said in complaint
-    assert "secret" not in complaint
-    assert config_print_command([".env"], {}) == 0
-    printed = capsys.readouterr()
-    assert ('requirepass = "[hidden]"' in printed.out, printed.err) == (True, "")
-
-
-def test_config_print_gives_no_warning_if_shell_sourced_whole_env_file(
-    home: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    assert printed_after_sourcing("\ufeff# Ours\r\nREDAN_REQUIREPASS=secret\r\n") == 0
-    assert capsys.readouterr().err == ""
+def test_variable_that_holds_further_lines_of_its_file_is_rejected() -> None:
+    with pytest.raises(ConfigError, match="REDAN_REQUIREPASS: it holds further lines"):
+        load_config({}, {"REDAN_REQUIREPASS": "secret\rREDAN_NAME=a\r"})

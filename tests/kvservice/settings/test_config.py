@@ -206,24 +206,13 @@ def test_multiline_secret_is_same_with_lf_and_crlf_line_endings(tmp_path: Path) 
         assert config.cluster_secret == "first half of it\nsecond half"
 
 
-@pytest.mark.parametrize(
-    ("encoding", "reason"),
-    [
-        ("utf-16", "it is in UTF-16"),
-        ("utf-16-le", "it is in UTF-16"),
-        ("utf-16-be", "it is in UTF-16"),
-        ("utf-32", "it is in UTF-32"),
-        ("latin-1", "line 2 is not UTF-8"),
-    ],
-)
-def test_non_utf8_config_or_secret_file_is_rejected_with_encoding_error(
-    tmp_path: Path, encoding: str, reason: str
-) -> None:
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "latin-1"])
+def test_non_utf8_config_or_secret_file_is_rejected_with_encoding_error(tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "written"
     file.write_bytes('name = "n1"\ndata_dir = "Börse"\n'.encode(encoding))
     for problems in (refused(file=file), refused({"requirepass_file": str(file)})):
         (problem,) = problems
-        assert problem.endswith(f": {reason}; save it as UTF-8")
+        assert problem.endswith(": it is not UTF-8 text; save it as UTF-8")
         assert "rse" not in problem
 
 
