@@ -10,23 +10,21 @@ from collections.abc import Iterator
 from textwrap import fill
 from typing import Any, Final
 
-from typer import Context
-from typer.core import TyperOption
-from typer.main import get_command
+import click
 
+from kvservice.cli.connection import CONNECTION_SECTION
+from kvservice.cli.options import Option
 from kvservice.cli.program import program
 
 SHARED_USES_MIN: Final = 5
 """An option that this many commands declare alike is described only once."""
-CONNECTION: Final = "Connection"
-"""The panel of the help that has the options for reaching a node."""
 
 
 def parts() -> dict[str, str]:
     """Return the shared options, and a section for each command."""
-    commands = dict(_commands(get_command(program), "redan"))
-    options = [(option, _item(command, option)) for command in commands.values() for option in _options(command)]
-    connection = dict.fromkeys(item for option, item in options if option.rich_help_panel == CONNECTION)
+    commands = dict(_commands(program, "redan"))
+    options = [(option, _item(option)) for command in commands.values() for option in _options(command)]
+    connection = dict.fromkeys(item for option, item in options if option.section == CONNECTION_SECTION)
     shared: dict[str, str] = {}
     flags = {item: option.opts[-1] for option, item in options}
     for item, uses in Counter(item for _, item in options if item not in connection).most_common():
@@ -47,24 +45,18 @@ def _commands(group: Any, prefix: str) -> Iterator[tuple[str, Any]]:
 
 
 def _options(command: Any) -> list[Any]:
-    return [each for each in _parameters(command) if isinstance(each, TyperOption)]
-
-
-def _parameters(command: Any) -> list[Any]:
-    # A command keeps the help option of its first context, and tests share the commands.
-    context = Context(command, **program.info.context_settings or {})
-    return [each for each in command.get_params(context) if not each.hidden and "--help" not in each.opts]
+    return [each for each in command.params if isinstance(each, Option)]
 
 
 def _section(name: str, command: Any, shared: dict[str, str]) -> Iterator[str]:
     synopsis, items, flags = [], [], []
-    for parameter in _parameters(command):
-        item = _item(command, parameter)
-        if not isinstance(parameter, TyperOption):
-            synopsis += parameter.get_usage_pieces(Context(command))
+    for parameter in command.params:
+        item = _item(parameter)
+        if not isinstance(parameter, Option):
+            synopsis += parameter.get_usage_pieces(click.Context(command))
         if item in shared.values():
             flags.append(f"`{parameter.opts[-1]}`")
-        elif parameter.help and parameter.rich_help_panel != CONNECTION:
+        elif parameter.help and getattr(parameter, "section", "") != CONNECTION_SECTION:
             items.append(item)
     if flags:
         items.append(f"- Shared: {', '.join(flags)}")
@@ -75,18 +67,15 @@ def _section(name: str, command: Any, shared: dict[str, str]) -> Iterator[str]:
     yield "\n".join(items)
 
 
-def _item(command: Any, parameter: Any) -> str:
-    if not isinstance(parameter, TyperOption):
-        return _wrapped(f"- `{parameter.metavar}`: {parameter.help}", "  ")
-    form = f"{', '.join(parameter.opts)} {parameter.display_type_rich(Context(command)) or ''}".strip()
+def _item(parameter: Any) -> str:
+    if not isinstance(parameter, Option):
+        return _wrapped(f"- `{parameter.human_readable_name.strip('[]')}`: {parameter.help}", "  ")
+    form = f"{', '.join(parameter.opts)} {parameter.metavar or ''}".strip()
     text = f"- `{form}`: {parameter.help}"
     if parameter.required:
         text += " Required."
-    elif parameter.default and parameter.show_default:
-        default = parameter._get_default_string(
-            ctx=Context(command), show_default_is_str=False, default_value=parameter.default
-        )
-        text += f" Default: {default}."
+    elif parameter.show_default:
+        text += f" Default: {parameter.default}."
     if parameter.envvar:
         text += f" Variable: `{parameter.envvar}`."
     return _wrapped(text, "  ")

@@ -18,6 +18,10 @@ The tables show each setting's name in a TOML file. The flag and the environment
 `data_dir` is `--data-dir` and `REDAN_DATA_DIR`. [The guide](../guides/run.md#settings) says which takes precedence.
 
 - Sizes are in bytes, or have a unit: `kb`, `mb` and `gb` are powers of 1024, and `k`, `m` and `g` are powers of 1000.
+- A duration is a number in the setting's own unit, or has a unit: `500ms`, `2s`, `1h30m`, `7d`. Both work in every
+  source, also in a redis.conf and in `CONFIG SET`. The Helm chart takes only numbers.
+- A list has commas between its items. In a TOML file it can also be an array.
+- Files of settings, passwords and users are UTF-8, with any line ends, and with or without a byte-order mark.
 - A host name in a listen address binds every address that it resolves to, and `[::]` binds all of the machine's.
 - In a `.env` file, put single quotes around a value that contains `$` or a backslash.
 - A secret can be read from a file instead. Add `_file` to its name, as in `--requirepass-file`.

@@ -5,14 +5,12 @@ A test run tries the same examples each time, so that it fails by what was chang
 
 from __future__ import annotations
 
-import functools
 import gc
 import os
 import sys
 from pathlib import Path
 
 import pytest
-import typer.main
 from hypothesis import HealthCheck, given, settings, strategies
 
 from tests.harness.sizes import examples
@@ -26,9 +24,6 @@ os.environ["OPENBLAS_NUM_THREADS"] = "1"
 
 # Tests run the redis-server and redis-cli that `make install` has pinned, whichever others are installed.
 os.environ["PATH"] = f"{Path(__file__).resolve().parents[1] / 'build/test-tools/bin'}{os.pathsep}{os.environ['PATH']}"
-
-# Typer builds the parsers again at each call. Tests run many commands in one process.
-typer.main.get_command = functools.cache(typer.main.get_command)
 
 # These depend on the machine's load, and on luck: examples use constants of the modules that a worker has imported.
 UNSTEADY_CHECKS = [HealthCheck.too_slow, HealthCheck.data_too_large]

@@ -8,45 +8,43 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import TypeVar
 
-import typer
+import click
 
 from kvservice.backup.times import format_time, is_absolute, parse_time
-from kvservice.cli.app import App
+from kvservice.cli.command_classes import Group
 from kvservice.cli.connection import Connection, connects, refuse
-from kvservice.cli.ctl import Output
-from kvservice.cli.durations import duration_option
+from kvservice.cli.ctl import OutputFormat, output_option
 from kvservice.cli.help_text import examples
+from kvservice.cli.options import PATH, duration_option, option
 from kvservice.settings.values import parse_member_name
 
 Value = TypeVar("Value")
 
-app = App()
-backups_app = App(
+app = Group()
+backups_app = Group(
+    "backups",
     help="List, verify and prune the backups in a target.",
-    no_args_is_help=True,
     epilog=examples("redan backups list /backups/orders", "redan backups verify s3://backups/orders"),
 )
-app.add_typer(backups_app, name="backups")
-
-
-def _option(name: str, metavar: str | None, text: str, **more: Any) -> Any:
-    return typer.Option(name, metavar=metavar, help=text, **more)
+app.add_command(backups_app)
 
 
 _duration = partial(duration_option, least=0.001, most=36_500 * 86_400)
 
-Target = Annotated[
-    str,
-    typer.Argument(
-        metavar="TARGET",
-        help="A directory, or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and "
-        "AWS_REGION or AWS_ENDPOINT_URL.",
-        show_default=False,
-    ),
-]
-_KEEP = _option("--keep", "N", "Keep the newest N snapshots and the log after them; remove the rest.", min=1)
+target_argument = click.argument(
+    "target",
+    help="A directory, or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and "
+    "AWS_REGION or AWS_ENDPOINT_URL.",
+)
+_KEEP = partial(
+    option,
+    "--keep",
+    type=click.IntRange(min=1),
+    metavar="N",
+    help="Keep the newest N snapshots and the log after them; remove the rest.",
+)
 
 
 @app.command(
@@ -56,29 +54,29 @@ _KEEP = _option("--keep", "N", "Keep the newest N snapshots and the log after th
         "redan backup /backups/orders --follow",
     )
 )
+@target_argument
+@option("--from-follower", is_flag=True, help="Read from a follower, if one is ready.")
+@_KEEP()
+@option("--follow", is_flag=True, help="Keep archiving the log until SIGTERM or Ctrl-C.")
+@_duration("--interval", "With --follow: how often to copy the log; by default 5s.")
+@_duration("--snapshot-every", "With --follow: time between snapshots; by default 6h.")
+@option(
+    "--stale", is_flag=True, help="Back up the node's local state, even without a leader. Recent writes may be missing."
+)
+@option("--allow-gaps", is_flag=True, help="Exit with 0, not 4, if the nodes no longer had some of the log.")
+@_duration("--timeout", "How long to wait for a node, and for each response.", default="15s")
 @connects
 def backup(
     connection: Connection,
-    target: Target,
-    from_follower: Annotated[bool, _option("--from-follower", None, "Read from a follower, if one is ready.")] = False,
-    keep: Annotated[int | None, _KEEP] = None,
-    follow: Annotated[bool, _option("--follow", None, "Keep archiving the log until SIGTERM or Ctrl-C.")] = False,
-    interval: Annotated[
-        float | None, _duration("--interval", "With --follow: how often to copy the log; by default 5s.")
-    ] = None,
-    snapshot_every: Annotated[
-        float | None, _duration("--snapshot-every", "With --follow: time between snapshots; by default 6h.")
-    ] = None,
-    stale: Annotated[
-        bool,
-        _option(
-            "--stale", None, "Back up the node's local state, even without a leader. Recent writes may be missing."
-        ),
-    ] = False,
-    allow_gaps: Annotated[
-        bool, _option("--allow-gaps", None, "Exit with 0, not 4, if the nodes no longer had some of the log.")
-    ] = False,
-    timeout: Annotated[float, _duration("--timeout", "How long to wait for a node, and for each response.")] = 15.0,
+    target: str,
+    from_follower: bool,
+    keep: int | None,
+    follow: bool,
+    interval: float | None,
+    snapshot_every: float | None,
+    stale: bool,
+    allow_gaps: bool,
+    timeout: float,
 ) -> None:
     """Back up a running cluster: a snapshot, and the log since the last run. Resumes an interrupted run."""
     if target in ("list", "verify", "log", "prune"):
@@ -111,29 +109,39 @@ def backup(
         "redan restore copy-of-data --data-dir new --to-index 1041",
     )
 )
+@target_argument
+@option(
+    "--data-dir", type=PATH, required=True, metavar="DIR", envvar="REDAN_DATA_DIR", help="A new or empty directory."
+)
+@option("--name", metavar="NAME", default="n1", envvar="REDAN_NAME", help="Name of the node that will use it.")
+@option("--to-index", type=click.IntRange(min=1), metavar="INDEX", help="Index of the last entry to restore.")
+@option(
+    "--to-time", metavar="TIME", help="Point in time to restore: 2026-03-01T14:30:00Z, 14:30 (local time), '10m ago'."
+)
+@option("--if-empty", is_flag=True, help="Succeed without doing anything if DIR already holds a node's data.")
+@option(
+    "--shard",
+    type=click.IntRange(min=0, max=31),
+    metavar="N",
+    help="Restore only this shard, instead of each into DIR/shard-N.",
+)
+@option(
+    "--restore-id",
+    metavar="TEXT",
+    default="",
+    help="With --shard: the same for all shards of this restore, and for no other.",
+)
+@option("--alone", is_flag=True, help="With --shard: to replace a lost shard, with `redan ctl shard adopt`.")
 def restore(
-    target: Target,
-    data_dir: Annotated[Path, _option("--data-dir", "DIR", "A new or empty directory.", envvar="REDAN_DATA_DIR")],
-    name: Annotated[str, _option("--name", "NAME", "Name of the node that will use it.", envvar="REDAN_NAME")] = "n1",
-    to_index: Annotated[
-        int | None, _option("--to-index", "INDEX", "Index of the last entry to restore.", min=1)
-    ] = None,
-    to_time: Annotated[
-        str | None,
-        _option("--to-time", "TIME", "Point in time to restore: 2026-03-01T14:30:00Z, 14:30 (local time), '10m ago'."),
-    ] = None,
-    if_empty: Annotated[
-        bool, _option("--if-empty", None, "Succeed without doing anything if DIR already holds a node's data.")
-    ] = False,
-    shard: Annotated[
-        int | None, _option("--shard", "N", "Restore only this shard, instead of each into DIR/shard-N.", min=0, max=31)
-    ] = None,
-    restore_id: Annotated[
-        str, _option("--restore-id", "TEXT", "With --shard: the same for all shards of this restore, and for no other.")
-    ] = "",
-    alone: Annotated[
-        bool, _option("--alone", None, "With --shard: to replace a lost shard, with `redan ctl shard adopt`.")
-    ] = False,
+    target: str,
+    data_dir: Path,
+    name: str,
+    to_index: int | None,
+    to_time: str | None,
+    if_empty: bool,
+    shard: int | None,
+    restore_id: str,
+    alone: bool,
 ) -> None:
     """Create the data directory of a new cluster from a backup or a copy of a data directory, by default in full."""
     if alone and (shard is None or restore_id):
@@ -157,7 +165,9 @@ def restore(
 
 
 @backups_app.command("list", epilog=examples("redan backups list /backups/orders -o json"))
-def list_backups(target: Target, output: Output = "table") -> None:
+@target_argument
+@output_option
+def list_backups(target: str, output: OutputFormat) -> None:
     """Show the snapshots, the time ranges that can be restored, and the gaps."""
     from kvservice.cli.backup_runs import print_catalog, run
 
@@ -165,7 +175,8 @@ def list_backups(target: Target, output: Output = "table") -> None:
 
 
 @backups_app.command(epilog=examples("redan backups verify s3://backups/orders"))
-def verify(target: Target) -> None:
+@target_argument
+def verify(target: str) -> None:
     """Verify the checksums of every file; exit code 3 if a file is damaged or missing."""
     from kvservice.cli.backup_runs import run, verify_all
 
@@ -173,12 +184,11 @@ def verify(target: Target) -> None:
 
 
 @backups_app.command(epilog=examples("redan backups log /backups/orders --since '1h ago'"))
-def log(
-    target: Target,
-    first_index: Annotated[int, _option("--from", "INDEX", "First index to print.", min=0)] = 0,
-    since: Annotated[str | None, _option("--since", "TIME", "Start printing at this time.")] = None,
-    shard: Annotated[int, _option("--shard", "N", "The shard whose log to print.", min=0)] = 0,
-) -> None:
+@target_argument
+@option("--from", "first_index", type=click.IntRange(min=0), metavar="INDEX", default=0, help="First index to print.")
+@option("--since", metavar="TIME", help="Start printing at this time.")
+@option("--shard", type=click.IntRange(min=0), metavar="N", default=0, help="The shard whose log to print.")
+def log(target: str, first_index: int, since: str | None, shard: int) -> None:
     """Print the archived log as `redan log` does, for example to find the index of a bad write."""
     from kvservice.cli.backup_runs import print_log, run
 
@@ -186,7 +196,9 @@ def log(
 
 
 @backups_app.command(epilog=examples("redan backups prune /backups/orders --keep 7"))
-def prune(target: Target, keep: Annotated[int, _KEEP]) -> None:
+@target_argument
+@_KEEP(required=True)
+def prune(target: str, keep: int) -> None:
     """Remove old snapshots and their log, after verifying the snapshots that are kept."""
     from kvservice.cli.backup_runs import prune_to, run
 

@@ -18,7 +18,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import typer
+from click.exceptions import Exit
 from msgspec.structs import astuple
 
 from kvservice.backup.archive import Archive
@@ -34,7 +34,7 @@ from kvservice.backup.verifying import verify
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection
 from kvservice.cli.ctl import table
-from kvservice.cli.settings import EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_PARTIAL, EXIT_USAGE
+from kvservice.cli.exit_codes import EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_PARTIAL, EXIT_USAGE
 from kvservice.migration.display import Display
 from kvservice.settings.printable import printable, printable_json
 from persistence.data_dir import META
@@ -110,12 +110,12 @@ def run(target: str, work: Callable[[Archive, Report], Awaitable[None]]) -> None
         _discard_output()
     except asyncio.CancelledError:
         complain("interrupted; the same command can be run again")
-        raise typer.Exit(EXIT_FAILURE) from None
+        raise Exit(EXIT_FAILURE) from None
     except (BackupError, StorageError, OSError) as error:
         complain(error)
-        raise typer.Exit(EXIT_CODES.get(type(error), EXIT_FAILURE)) from None
+        raise Exit(EXIT_CODES.get(type(error), EXIT_FAILURE)) from None
     if printer.has_omitted:
-        raise typer.Exit(EXIT_PARTIAL)
+        raise Exit(EXIT_PARTIAL)
 
 
 def _canceller() -> Callable[[], object]:

@@ -12,19 +12,21 @@ from __future__ import annotations
 import json
 import re
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-import typer
+import click
+from click.exceptions import Exit
 
-from kvservice.cli.app import App
+from kvservice.cli.command_classes import Group
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
-from kvservice.cli.ctl import Output
+from kvservice.cli.ctl import OutputFormat, output_option
+from kvservice.cli.exit_codes import EXIT_PARTIAL
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import Database, KeyTimeout, argument_bytes, as_json, with_client
-from kvservice.cli.ranges import From, To, range_arguments, value_cell
-from kvservice.cli.settings import EXIT_PARTIAL
-from kvservice.cli.typed import Escapes
+from kvservice.cli.keys import argument_bytes, as_json, database_option, key_timeout_option, with_client
+from kvservice.cli.options import option
+from kvservice.cli.ranges import from_option, range_arguments, to_option, value_cell
+from kvservice.cli.typed import escapes_option
 from kvservice.settings.printable import escaped, printable
 
 if TYPE_CHECKING:
@@ -34,31 +36,37 @@ if TYPE_CHECKING:
 POSITION: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,9})")
 """INDEX:PLACE, the index of a log entry and the number of a change within that entry."""
 
-app = App()
+app = Group()
 
 
 @app.command(epilog=examples("redan ctl watch greeting", "redan ctl watch --prefix config/ --previous --json"))
+@click.argument("key", required=False, metavar="[KEY]", help="Watch a single key.")
+@option("--prefix", metavar="PREFIX", help="Watch all keys with this prefix.")
+@from_option
+@to_option
+@option("--previous", is_flag=True, help="Also show the previous values.")
+@option("--after", metavar="INDEX:PLACE", help="Resume after this change.")
+@option("--limit", type=click.IntRange(min=0), metavar="N", default=0, help="Exit after N changes (0: never).")
+@option("--json", "json_lines", is_flag=True, help="Print JSON lines; the same as -o json.")
+@escapes_option
+@database_option
+@output_option
+@key_timeout_option
 @connects
 def watch(
     connection: Connection,
-    key: Annotated[str | None, typer.Argument(metavar="KEY", help="Watch a single key.", show_default=False)] = None,
-    prefix: Annotated[
-        str | None,
-        typer.Option("--prefix", metavar="PREFIX", help="Watch all keys with this prefix.", show_default=False),
-    ] = None,
-    start: From = None,
-    end: To = None,
-    previous: Annotated[bool, typer.Option("--previous", help="Also show the previous values.")] = False,
-    after: Annotated[
-        str | None,
-        typer.Option("--after", metavar="INDEX:PLACE", help="Resume after this change.", show_default=False),
-    ] = None,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Exit after N changes (0: never).")] = 0,
-    json_lines: Annotated[bool, typer.Option("--json", help="Print JSON lines; the same as -o json.")] = False,
-    escapes: Escapes = False,
-    database: Database = 0,
-    output: Output = "table",
-    timeout: KeyTimeout = 10.0,
+    key: str | None,
+    prefix: str | None,
+    start: str | None,
+    end: str | None,
+    previous: bool,
+    after: str | None,
+    limit: int,
+    json_lines: bool,
+    escapes: bool,
+    database: int,
+    output: OutputFormat,
+    timeout: float,
 ) -> None:
     """Show changes of a key, a prefix or a range as they happen, until interrupted."""
     keys = range_arguments(prefix, start, end, escapes)
@@ -96,7 +104,7 @@ def watch(
         # A restored cluster ends the watch with an error. A client that refused it would wait forever.
         with_client(connection, timeout, database, follow, follows_restore=True)
     if is_partial:
-        raise typer.Exit(EXIT_PARTIAL)
+        raise Exit(EXIT_PARTIAL)
 
 
 def _lacks_value(change: Change) -> bool:

@@ -1,18 +1,13 @@
-"""The commands of `redan` and `redan ctl`. Each is imported and built only when it is run or listed.
-
-Typer would build the parser of every command before it runs one, which takes far longer than a call to a node.
-"""
+"""The commands of `redan` and `redan ctl`. The module of each is imported only when it is run or listed."""
 
 from collections import UserDict
 from importlib import import_module
 from typing import Any, Final
 
-from typer import Typer
-from typer.main import get_command_name, get_group
-
 COMMANDS: Final = {
     "redan": {
-        "program": "serve dev recover reset-admin simulate version verify log help completion config ctl",
+        "serve": "serve config",
+        "program": "dev recover reset-admin simulate version verify log help completion ctl",
         "backup": "backup restore backups",
         "migration": "import export",
     },
@@ -44,25 +39,13 @@ HELP_SECTIONS: Final = {
 
 
 class LazyCommands(UserDict[str, Any]):
-    """The commands of a group by name. ``data`` holds the name of a command's module until the command is built."""
+    """The commands of a group by name. ``data`` holds the name of each command's module."""
 
     def __init__(self, group: str) -> None:
-        modules = _by_command(COMMANDS[group])
-        self._sections = _by_command(HELP_SECTIONS.get(group, {}))
-        super().__init__({name: modules[name] for name in [*self._sections, *modules]})
+        modules = {name: module for module, names in COMMANDS[group].items() for name in names.split()}
+        order = " ".join(HELP_SECTIONS.get(group, {}).values()).split()
+        super().__init__({name: modules[name] for name in [*order, *modules]})
 
     def __getitem__(self, name: str) -> Any:
-        """Return a command, and build it on first use."""
-        if isinstance(module := self.data[name], str):
-            app, part = import_module(f"kvservice.cli.{module}").app, Typer()
-            part.registered_groups = [group for group in app.registered_groups if group.name == name]
-            for command in app.registered_commands:
-                if name == (command.name or get_command_name(command.callback.__name__)):
-                    part.registered_commands.append(command)
-            self.data[name] = get_group(part).commands[name]
-            self.data[name].rich_help_panel = self._sections.get(name)
-        return self.data[name]
-
-
-def _by_command(table: dict[str, str]) -> dict[str, str]:
-    return {name: key for key, names in table.items() for name in names.split()}
+        """Return a command."""
+        return import_module(f"kvservice.cli.{self.data[name]}").app.commands[name]

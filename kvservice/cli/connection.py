@@ -10,21 +10,21 @@ Leaves to the caller: timeouts, and closing clients and channels. grpc is import
 
 from __future__ import annotations
 
-import inspect
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import wraps
 from pathlib import Path
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
-import typer
+from click.exceptions import Exit
 
 from kvservice.cli.complaint import complain
-from kvservice.cli.settings import EXIT_FAILURE, EXIT_USAGE
+from kvservice.cli.exit_codes import EXIT_FAILURE, EXIT_USAGE
+from kvservice.cli.options import PATH, Decorator, option
 from kvservice.grpc.grpc_poller import keep_quiet
 from kvservice.settings.durations import format_duration
 from kvservice.settings.values import parse_reachable_address
@@ -40,6 +40,9 @@ DEFAULT_ENDPOINT: Final = "127.0.0.1:7400"
 DEFAULT_ENDPOINT_ADVICE: Final = "; start one with `redan serve`, or for `redan dev` add --endpoint 127.0.0.1:7101"
 RETRY_SECONDS: Final = 0.1
 PASSWORD_VARIABLE: Final = "REDANCTL_PASSWORD"
+CONNECTION_SECTION: Final = "Connection"
+_PREFIX: Final = "connection_"
+"""Keeps these options apart from a command's own parameters, such as `key`."""
 CONNECT_MS: Final = 20_000
 """gRPC's default. A channel has no other node to fall back to, so a slow node is worth waiting for."""
 
@@ -100,7 +103,7 @@ class Connection:
         for problem in problems:
             complain(problem)
         if problems:
-            raise typer.Exit(EXIT_FAILURE)
+            raise Exit(EXIT_FAILURE)
 
     def cluster_client(self, timeout_seconds: float, *, needs_node: bool = True) -> ClusterClient:
         """Return a client of ClusterService, after ``check``."""
@@ -123,36 +126,41 @@ class Connection:
         )
 
 
-def _option(name: str, metavar: str | None, text: str) -> Any:
-    variable = "REDANCTL_" + name.upper().replace("-", "_")
-    return typer.Option(
-        f"--{name}", metavar=metavar, help=text, envvar=variable, show_default=False, rich_help_panel="Connection"
-    )
+def _option(name: str, text: str, **attributes: Any) -> Decorator:
+    field = name.replace("-", "_")
+    variable = f"REDANCTL_{field.upper()}"
+    return option(f"--{name}", _PREFIX + field, section=CONNECTION_SECTION, envvar=variable, help=text, **attributes)
+
+
+_OPTIONS: Final = (
+    _option(
+        "endpoint",
+        f"grpc_addr of a node, or grpc_tls_addr with TLS; by default {DEFAULT_ENDPOINT}. "
+        "For several nodes, repeat it or use commas.",
+        metavar="HOST:PORT",
+        multiple=True,
+    ),
+    _option("user", "ACL user to authenticate as, instead of `default`.", metavar="NAME"),
+    _option(
+        "password-file", f"File that contains the password; or set {PASSWORD_VARIABLE}.", type=PATH, metavar="FILE"
+    ),
+    _option("tls", "Connect over TLS. Implied by each option below.", is_flag=True),
+    _option("cacert", "CA certificates (PEM) to trust; by default the system's.", type=PATH, metavar="FILE"),
+    _option("cert", "Client certificate (PEM); needs --key.", type=PATH, metavar="FILE"),
+    _option("key", "Private key (PEM) of the client certificate.", type=PATH, metavar="FILE"),
+    _option("server-name", "Name to verify in the nodes' certificates; by default their host.", metavar="NAME"),
+)
 
 
 def connection_of(
-    endpoint: Annotated[
-        list[str] | None,
-        _option(
-            "endpoint",
-            "HOST:PORT",
-            f"grpc_addr of a node, or grpc_tls_addr with TLS; by default {DEFAULT_ENDPOINT}. "
-            "For several nodes, repeat it or use commas.",
-        ),
-    ] = None,
-    user: Annotated[str | None, _option("user", "NAME", "ACL user to authenticate as, instead of `default`.")] = None,
-    password_file: Annotated[
-        Path | None, _option("password-file", "FILE", f"File that contains the password; or set {PASSWORD_VARIABLE}.")
-    ] = None,
-    tls: Annotated[bool, _option("tls", None, "Connect over TLS. Implied by each option below.")] = False,
-    cacert: Annotated[
-        Path | None, _option("cacert", "FILE", "CA certificates (PEM) to trust; by default the system's.")
-    ] = None,
-    cert: Annotated[Path | None, _option("cert", "FILE", "Client certificate (PEM); needs --key.")] = None,
-    key: Annotated[Path | None, _option("key", "FILE", "Private key (PEM) of the client certificate.")] = None,
-    server_name: Annotated[
-        str | None, _option("server-name", "NAME", "Name to verify in the nodes' certificates; by default their host.")
-    ] = None,
+    endpoint: Sequence[str] | None = None,
+    user: str | None = None,
+    password_file: Path | None = None,
+    tls: bool = False,
+    cacert: Path | None = None,
+    cert: Path | None = None,
+    key: Path | None = None,
+    server_name: str | None = None,
 ) -> Connection:
     """Build a `Connection` from the options, or exit with a usage error."""
     named = [part.strip() for given in endpoint or [DEFAULT_ENDPOINT] for part in given.split(",") if part.strip()]
@@ -170,26 +178,17 @@ def connection_of(
     return Connection(endpoints, user, password, _tls_of(cacert, cert, key, server_name) if is_tls else None)
 
 
-# The prefix keeps these apart from a command's own parameters, such as `key`.
-_OPTIONS: Final = {
-    name: option.replace(name=f"connection_{name}", kind=option.KEYWORD_ONLY)
-    for name, option in inspect.signature(connection_of, eval_str=True).parameters.items()
-}
-
-
 def connects(command: Callable[..., None]) -> Callable[..., None]:
-    """Decorate a command so that Typer sees the options of ``connection_of`` instead of ``connection``."""
+    """Add the options of ``connection_of`` to a command, which receives their result as ``connection``."""
 
-    @wraps(command)
     def run(**arguments: Any) -> None:
-        options = {name: arguments.pop(option.name) for name, option in _OPTIONS.items()}
+        options = {name.removeprefix(_PREFIX): arguments.pop(name) for name in [*arguments] if name.startswith(_PREFIX)}
         command(connection=connection_of(**options), **arguments)
 
-    own = inspect.signature(command, eval_str=True).parameters.values()
-    parameters = [*(one for one in own if one.name != "connection"), *_OPTIONS.values()]
-    run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
-    run.__annotations__ = {one.name: one.annotation for one in parameters}
-    return run
+    decorated: Callable[..., None] = wraps(command)(run)
+    for declare in reversed(_OPTIONS):
+        decorated = declare(decorated)
+    return decorated
 
 
 def _tls_of(cacert: Path | None, cert: Path | None, key: Path | None, server_name: str | None) -> Tls:
@@ -229,4 +228,4 @@ def checked(parse: Callable[[str], object], text: str) -> str:
 def refuse(text: str) -> NoReturn:
     """Print what is wrong with the arguments, and exit with the usage error code."""
     complain(text)
-    raise typer.Exit(EXIT_USAGE)
+    raise Exit(EXIT_USAGE)

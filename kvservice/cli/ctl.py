@@ -11,36 +11,38 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Annotated, Any, Literal
+from functools import partial
+from typing import Any, Literal
 
-import typer
+import click
+from click.exceptions import Exit
 
-from kvservice.cli.app import App
+from kvservice.cli.command_classes import Group
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, checked, connects
-from kvservice.cli.durations import duration_option
+from kvservice.cli.exit_codes import EXIT_FAILURE
 from kvservice.cli.help_text import examples
-from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.cli.options import duration_option, option
 from kvservice.settings.printable import printable
 from kvservice.settings.values import parse_member_name, parse_reachable_address
 
-app = App()
+app = Group()
 
 OutputFormat = Literal["table", "json"]
-Output = Annotated[OutputFormat, typer.Option("-o", "--output", help="Output format.", case_sensitive=False)]
-Timeout = Annotated[
-    float, duration_option("--timeout", "Total timeout, including retries; waits at most 5 s for a leader.")
-]
-NodeName = Annotated[str, typer.Argument(metavar="NAME", help="Name of the node.", show_default=False)]
+output_option = option(
+    "-o", "--output", type=click.Choice(["table", "json"], case_sensitive=False), default="table", help="Output format."
+)
+timeout_option = partial(
+    duration_option, "--timeout", "Total timeout, including retries; waits at most 5 s for a leader."
+)
+name_argument = click.argument("name", help="Name of the node.")
 
 
 @app.command(epilog=examples("redan ctl status", "redan ctl status --endpoint db1:7410 --cacert ca.pem -o json"))
+@output_option
+@timeout_option(default="10s")
 @connects
-def status(
-    connection: Connection,
-    output: Output = "table",
-    timeout: Timeout = 10.0,
-) -> None:
+def status(connection: Connection, output: OutputFormat, timeout: float) -> None:
     """Show each member's status, as reported by itself and by the leader; exit code 1 if something is wrong."""
     from kvservice.cluster.overview import HEADINGS, overview
 
@@ -55,16 +57,14 @@ def status(
     for problem in seen.problems:
         complain(problem)
     if seen.problems:
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
 
 
 @app.command(epilog=examples("redan ctl members", "redan ctl members --user admin --password-file admin.password"))
+@output_option
+@timeout_option(default="10s")
 @connects
-def members(
-    connection: Connection,
-    output: Output = "table",
-    timeout: Timeout = 10.0,
-) -> None:
+def members(connection: Connection, output: OutputFormat, timeout: float) -> None:
     """List the members."""
     from redan.cluster.v1 import cluster_pb2
 
@@ -73,14 +73,12 @@ def members(
 
 
 @app.command(epilog=examples("redan ctl add n4 10.0.0.4:7401"))
+@name_argument
+@click.argument("address", metavar="HOST:PORT", help="The node's peer address.")
+@output_option
+@timeout_option(default="20s")
 @connects
-def add(
-    connection: Connection,
-    name: NodeName,
-    address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The node's peer address.", show_default=False)],
-    output: Output = "table",
-    timeout: Timeout = 20.0,
-) -> None:
+def add(connection: Connection, name: str, address: str, output: OutputFormat, timeout: float) -> None:
     """Add a node as a learner (a non-voting member), or change the peer address of a member."""
     from redan.cluster.v1 import cluster_pb2
 
@@ -91,13 +89,11 @@ def add(
 
 
 @app.command(epilog=examples("redan ctl promote n4"))
+@name_argument
+@output_option
+@timeout_option(default="1m")
 @connects
-def promote(
-    connection: Connection,
-    name: NodeName,
-    output: Output = "table",
-    timeout: Timeout = 60.0,
-) -> None:
+def promote(connection: Connection, name: str, output: OutputFormat, timeout: float) -> None:
     """Promote a learner to a voter, once it has caught up."""
     from google.protobuf.duration_pb2 import Duration
 
@@ -111,16 +107,12 @@ def promote(
 
 
 @app.command(epilog=examples("redan ctl remove n2"))
+@name_argument
+@option("--force", is_flag=True, help="Remove it even if the remaining reachable members are not a majority.")
+@output_option
+@timeout_option(default="20s")
 @connects
-def remove(
-    connection: Connection,
-    name: NodeName,
-    force: Annotated[
-        bool, typer.Option("--force", help="Remove it even if the remaining reachable members are not a majority.")
-    ] = False,
-    output: Output = "table",
-    timeout: Timeout = 20.0,
-) -> None:
+def remove(connection: Connection, name: str, force: bool, output: OutputFormat, timeout: float) -> None:
     """Remove a member; a leader transfers leadership first. Stop the member's process afterwards."""
     from redan.cluster.v1 import cluster_pb2
 
@@ -130,15 +122,11 @@ def remove(
 
 
 @app.command(epilog=examples("redan ctl transfer", "redan ctl transfer n3"))
+@click.argument("name", metavar="[NAME]", default="", help="The new leader; by default the most up-to-date voter.")
+@output_option
+@timeout_option(default="20s")
 @connects
-def transfer(
-    connection: Connection,
-    name: Annotated[
-        str, typer.Argument(metavar="NAME", help="The new leader; by default the most up-to-date voter.")
-    ] = "",
-    output: Output = "table",
-    timeout: Timeout = 20.0,
-) -> None:
+def transfer(connection: Connection, name: str, output: OutputFormat, timeout: float) -> None:
     """Transfer leadership to another voter."""
     from redan.cluster.v1 import cluster_pb2
 
@@ -152,12 +140,10 @@ def transfer(
 
 
 @app.command(epilog=examples("redan ctl snapshot --endpoint db1:7400,db2:7400"))
+@output_option
+@timeout_option(default="10m")
 @connects
-def snapshot(
-    connection: Connection,
-    output: Output = "table",
-    timeout: Timeout = 600.0,
-) -> None:
+def snapshot(connection: Connection, output: OutputFormat, timeout: float) -> None:
     """Take a snapshot on the node at each endpoint."""
     from redan.cluster.v1 import cluster_pb2
 
@@ -180,7 +166,7 @@ def attempt(call: Any) -> Any:
         return call()
     except CallFailed as error:
         complain(error)
-        raise typer.Exit(EXIT_FAILURE) from error
+        raise Exit(EXIT_FAILURE) from error
 
 
 def _print_members(rows: Any, output_format: OutputFormat) -> None:

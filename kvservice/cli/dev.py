@@ -21,10 +21,11 @@ from time import monotonic
 from typing import Final
 
 from kvservice.cli.complaint import complain
+from kvservice.cli.exit_codes import EXIT_CLEAN, EXIT_FAILURE, EXIT_USAGE
 from kvservice.cli.local_cluster import HOST, NODES, LocalCluster, LocalNode, NoCluster, PortsTaken
 from kvservice.cli.local_settings import checked_settings
 from kvservice.cli.local_shards import ShardSetup
-from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE, EXIT_USAGE, report_problems
+from kvservice.cli.serve import report_problems
 from kvservice.settings.printable import printable
 from kvservice.settings.sources import ConfigError
 

@@ -12,18 +12,19 @@ import re
 import sys
 from contextlib import suppress
 from importlib import import_module
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Final
 
-import typer
+import click
+from click.exceptions import Exit
 
-from kvservice.cli.app import GLOBAL_OPTIONS, App, WritingCommand
+from kvservice.cli.command_classes import GLOBAL_OPTIONS, Group, WritingCommand
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects
-from kvservice.cli.durations import duration_option
+from kvservice.cli.exit_codes import EXIT_FAILURE
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import Database, ValueOutput, argument_bytes
-from kvservice.cli.settings import EXIT_FAILURE
-from kvservice.cli.typed import Escapes
+from kvservice.cli.keys import ValueFormat, argument_bytes, database_option, value_output_option
+from kvservice.cli.options import duration_option
+from kvservice.cli.typed import escapes_option
 
 if TYPE_CHECKING:
     from kvservice.cli.execute_session import ExecuteSession
@@ -32,7 +33,7 @@ _OPTION: Final = re.compile(r"-[a-zA-Z]|-o(table|json|raw)|--[a-z][a-z-]*(=.*)?"
 """Includes unknown options, so that `DEL k -n 1` is refused instead of deleting three keys."""
 PROMPT_HELP: Final = "Type a Redis command, COMMAND DOCS NAME for its arguments, or quit."
 
-app = App()
+app = Group()
 
 
 class _RedisCommand(WritingCommand):
@@ -61,14 +62,14 @@ class _RedisCommand(WritingCommand):
     cls=_RedisCommand,
     epilog=examples("redan ctl exec HGETALL user:1", "redan ctl exec LRANGE jobs 0 -1 -o raw", "redan ctl exec"),
 )
+@click.argument("command", nargs=-1, metavar="[COMMAND...]")
+@escapes_option
+@database_option
+@value_output_option
+@duration_option("--timeout", "Timeout of each command, also of a blocking one.", default="10s")
 @connects
 def execute(
-    connection: Connection,
-    command: Annotated[list[str] | None, typer.Argument(metavar="COMMAND...", show_default=False)] = None,
-    escapes: Escapes = False,
-    database: Database = 0,
-    output: ValueOutput = "table",
-    timeout: Annotated[float, duration_option("--timeout", "Timeout of each command, also of a blocking one.")] = 10.0,
+    connection: Connection, command: tuple[str, ...], escapes: bool, database: int, output: ValueFormat, timeout: float
 ) -> None:
     """Run a Redis command on the first endpoint that is ready; exit code 1 if it fails.
 
@@ -84,10 +85,10 @@ def execute(
     if not args and sys.stdin.isatty():
         _prompt(session)
     elif not (session.run(args) if args else _run_input(session)):
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
     elif session.queued is not None:
         complain("MULTI has no EXEC, so its commands were not run")
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
 
 
 def _is_quit(line: bytes) -> bool:

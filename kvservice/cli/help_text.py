@@ -9,7 +9,7 @@ _WORD: Final = re.compile(r"""(?:'[^']*'|"[^"]*"|\S)+""")
 
 
 def examples(*command_lines: str) -> str:
-    """Return an epilog for Typer. A long command line is continued with backslashes, so that it can be pasted."""
+    """Return the epilog of a command. A long command line is continued with backslashes, so that it can be pasted."""
     lines = ["Examples:"]
     for command_line in command_lines:
         lines.append(" ")

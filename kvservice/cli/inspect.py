@@ -4,7 +4,7 @@ Guarantees: commands are printed one per line, quoted as redis-cli would quote t
     truncated and followed by its length. Password hashes are redacted. Request ids are shown as they were sent.
 Leaves to the caller: reading the log, exit codes, and handling damage.
 Format: `--json` prints one object per line, with index, term, kind, stamp_ms, db and command. If an argument is not
-    UTF-8, the arguments have the escapes of redis-cli, such as \xNN and \\, and the object has "escaped": true.
+    UTF-8, each invalid byte is written as \xNN, backslashes are doubled, and the object has "escaped": true.
 """
 
 import json
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from kvservice.commands.internal.request_ids import ONCE
 from kvservice.commands.internal.users import DEFAULT_USER, USER, USERS
 from kvservice.protocol.encoding import decode_commands
-from kvservice.settings.printable import escaped, printable_json, quoted
+from kvservice.settings.printable import printable_json, quoted
 from kvservice.state_machine.tables.request_ids import as_sent
 from kvservice.state_machine.tables.retries import without_age
 
@@ -128,4 +128,8 @@ def _json_command(arguments: list[bytes]) -> dict[str, object]:
     try:
         return {"command": [argument.decode() for argument in arguments]}
     except UnicodeDecodeError:
-        return {"command": [*map(escaped, arguments)], "escaped": True}
+        # Not the escapes of redis-cli: programs read this format, and JSON has escapes for control characters.
+        escaped = [
+            argument.replace(b"\\", b"\\\\").decode("utf-8", errors="backslashreplace") for argument in arguments
+        ]
+        return {"command": escaped, "escaped": True}

@@ -20,18 +20,19 @@ from contextlib import suppress
 from itertools import chain, islice
 from math import isfinite
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
-import typer
+import click
+from click.exceptions import Exit
 
-from kvservice.cli.app import App, WritingCommand
+from kvservice.cli.command_classes import Group, WritingCommand
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
-from kvservice.cli.ctl import Output, table
-from kvservice.cli.durations import duration_option
+from kvservice.cli.ctl import OutputFormat, output_option, table
+from kvservice.cli.exit_codes import EXIT_FAILURE, EXIT_PARTIAL
 from kvservice.cli.help_text import examples
-from kvservice.cli.settings import EXIT_FAILURE, EXIT_PARTIAL
-from kvservice.cli.typed import Escapes, typed
+from kvservice.cli.options import PATH, duration_option, option
+from kvservice.cli.typed import escapes_option, typed
 from kvservice.settings.printable import escaped
 
 if TYPE_CHECKING:
@@ -42,27 +43,26 @@ T = TypeVar("T")
 Listed = TypeVar("Listed", "Entry", "RangeEntry")
 TABLE_ROWS: Final = 1000
 """The default limit of a table, which a person reads, and which is formatted in memory."""
-Limit = Annotated[
-    int | None,
-    typer.Option(
-        "--limit",
-        metavar="N",
-        min=0,
-        help=f"Show at most N results; 0 for all. Without it, only a table is cut, at {TABLE_ROWS}, with exit code 4.",
-    ),
-]
-Database = Annotated[int, typer.Option("--database", metavar="N", min=0, max=2**31, help="Database number.")]
-KeyTimeout = Annotated[
-    float, duration_option("--timeout", "Total timeout, including retries and waiting for a leader.")
-]
-ValueOutput = Annotated[
-    Literal["table", "json", "raw"],
-    typer.Option(
-        "-o", "--output", help="Output format; raw prints each value as it is, with a newline.", case_sensitive=False
-    ),
-]
-Keys = Annotated[list[str], typer.Argument(metavar="KEY...", show_default=False)]
-KeysOrNone = Annotated[list[str] | None, typer.Argument(metavar="KEY...", show_default=False)]
+limit_option = option(
+    "--limit",
+    type=click.IntRange(min=0),
+    metavar="N",
+    help=f"Show at most N results; 0 for all. Without it, only a table is cut, at {TABLE_ROWS}, with exit code 4.",
+)
+database_option = option(
+    "--database", type=click.IntRange(min=0, max=2**31), metavar="N", default=0, help="Database number."
+)
+key_timeout_option = duration_option(
+    "--timeout", "Total timeout, including retries and waiting for a leader.", default="10s"
+)
+ValueFormat = Literal["table", "json", "raw"]
+value_output_option = option(
+    "-o",
+    "--output",
+    type=click.Choice(["table", "json", "raw"], case_sensitive=False),
+    default="table",
+    help="Output format; raw prints each value as it is, with a newline.",
+)
 TTL_SECONDS_MIN: Final = 0.001
 TTL_SECONDS_MAX: Final = 315_576_000_000
 """10,000 years: the bound that google.protobuf.Duration sets."""
@@ -74,27 +74,31 @@ LEVEL_WITHOUT_FIELD_TTLS: Final = re.compile(r"redan_feature_level:[12]\b")
 ABSENT: Final = "(none)"
 """What a table shows for a missing value."""
 
-app = App()
+app = Group()
 
 
 @app.command(epilog=examples("redan ctl get greeting", "redan ctl get user:1 user:2 -o json"))
+@click.argument("key", nargs=-1, required=True, metavar="KEY...")
+@option("--with-version", is_flag=True, help="Also show each key's version, for any type; `txn` can compare it.")
+@escapes_option
+@database_option
+@value_output_option
+@key_timeout_option
 @connects
 def get(
     connection: Connection,
-    key: Keys,
-    with_version: Annotated[
-        bool, typer.Option("--with-version", help="Also show each key's version, for any type; `txn` can compare it.")
-    ] = False,
-    escapes: Escapes = False,
-    database: Database = 0,
-    output: ValueOutput = "table",
-    timeout: KeyTimeout = 10.0,
+    key: tuple[str, ...],
+    with_version: bool,
+    escapes: bool,
+    database: int,
+    output: ValueFormat,
+    timeout: float,
 ) -> None:
     """Show the string values of keys; exit code 1 if a key has none."""
     keys = [argument_bytes(one, escapes) for one in key]
     if with_version:
         if not with_client(connection, timeout, database, lambda client: _show_with_versions(client, keys, output)):
-            raise typer.Exit(EXIT_FAILURE)
+            raise Exit(EXIT_FAILURE)
         return
     values = with_client(
         connection,
@@ -114,7 +118,7 @@ def get(
     else:
         print(table(("KEY", "VALUE"), [(escaped(one), _cell(value)) for one, value in zip(keys, values, strict=True)]))
     if None in values:
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
 
 
 def _show_with_versions(client: Client, keys: list[bytes], output: str) -> bool:
@@ -137,28 +141,36 @@ def _show_with_versions(client: Client, keys: list[bytes], output: str) -> bool:
     cls=WritingCommand,
     epilog=examples("redan ctl put greeting hello --ttl 5m", "redan ctl put logo --file logo.png --if-absent"),
 )
+@click.argument("key")
+@click.argument("value", required=False, metavar="[VALUE]")
+@option("--file", type=PATH, metavar="FILE", help="Read the value from a file, - for standard input.")
+@duration_option("--ttl", "Expire the key after this time.", least=TTL_SECONDS_MIN, most=TTL_SECONDS_MAX)
+@option(
+    "--lease",
+    type=click.IntRange(min=1),
+    metavar="LEASE",
+    help="Attach the key to a lease, so that it expires with it.",
+)
+@option("--if-absent", is_flag=True, help="Only if the key does not exist.")
+@option("--if-present", is_flag=True, help="Only if the key exists.")
+@escapes_option
+@database_option
+@output_option
+@key_timeout_option
 @connects
 def put(
     connection: Connection,
-    key: Annotated[str, typer.Argument(metavar="KEY", show_default=False)],
-    value: Annotated[str | None, typer.Argument(metavar="VALUE", show_default=False)] = None,
-    file: Annotated[
-        Path | None, typer.Option("--file", metavar="FILE", help="Read the value from a file, - for standard input.")
-    ] = None,
-    ttl: Annotated[
-        float | None,
-        duration_option("--ttl", "Expire the key after this time.", least=TTL_SECONDS_MIN, most=TTL_SECONDS_MAX),
-    ] = None,
-    lease: Annotated[
-        int | None,
-        typer.Option("--lease", metavar="LEASE", min=1, help="Attach the key to a lease, so that it expires with it."),
-    ] = None,
-    if_absent: Annotated[bool, typer.Option("--if-absent", help="Only if the key does not exist.")] = False,
-    if_present: Annotated[bool, typer.Option("--if-present", help="Only if the key exists.")] = False,
-    escapes: Escapes = False,
-    database: Database = 0,
-    output: Output = "table",
-    timeout: KeyTimeout = 10.0,
+    key: str,
+    value: str | None,
+    file: Path | None,
+    ttl: float | None,
+    lease: int | None,
+    if_absent: bool,
+    if_present: bool,
+    escapes: bool,
+    database: int,
+    output: OutputFormat,
+    timeout: float,
 ) -> None:
     """Set a key to a string; exit code 1 if the condition is not met."""
     if (value is None) == (file is None):
@@ -186,25 +198,36 @@ def put(
     else:
         print("stored" if applied else "not stored")
     if not applied:
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
 
 
-app.command("set", cls=WritingCommand, help="The same as put.", epilog=examples("redan ctl set greeting hello"))(put)
+app.add_command(
+    WritingCommand(
+        "set",
+        callback=put.callback,
+        params=put.params,
+        help="The same as put.",
+        epilog=examples("redan ctl set greeting hello"),
+    )
+)
 
 
 @app.command("del", cls=WritingCommand, epilog=examples("redan ctl del greeting", "redan ctl del --prefix cache/"))
+@click.argument("key", nargs=-1, metavar="[KEY...]")
+@option("--prefix", metavar="PREFIX", help="Remove all keys with this prefix.")
+@escapes_option
+@database_option
+@output_option
+@key_timeout_option
 @connects
 def delete(
     connection: Connection,
-    key: KeysOrNone = None,
-    prefix: Annotated[
-        str | None,
-        typer.Option("--prefix", metavar="PREFIX", help="Remove all keys with this prefix.", show_default=False),
-    ] = None,
-    escapes: Escapes = False,
-    database: Database = 0,
-    output: Output = "table",
-    timeout: KeyTimeout = 10.0,
+    key: tuple[str, ...],
+    prefix: str | None,
+    escapes: bool,
+    database: int,
+    output: OutputFormat,
+    timeout: float,
 ) -> None:
     """Remove keys atomically; exit code 0 even if none existed.
 
@@ -225,18 +248,21 @@ def delete(
 
 
 @app.command(epilog=examples("redan ctl scan 'user:*' --values"))
+@click.argument("match", metavar="[PATTERN]", default="", help="Glob that keys must match, such as 'user:*'.")
+@option("--values", is_flag=True, help="Also show string values.")
+@limit_option
+@database_option
+@value_output_option
+@key_timeout_option
 @connects
 def scan(
     connection: Connection,
-    match: Annotated[
-        str,
-        typer.Argument(metavar="PATTERN", help="Glob that keys must match, such as 'user:*'.", show_default=False),
-    ] = "",
-    values: Annotated[bool, typer.Option("--values", help="Also show string values.")] = False,
-    limit: Limit = None,
-    database: Database = 0,
-    output: ValueOutput = "table",
-    timeout: KeyTimeout = 10.0,
+    match: str,
+    values: bool,
+    limit: int | None,
+    database: int,
+    output: ValueFormat,
+    timeout: float,
 ) -> None:
     """List keys."""
     listing = Listing(limit, output)
@@ -259,15 +285,21 @@ def scan(
 
 
 @app.command(epilog=examples("redan ctl show queue --limit 10"))
+@click.argument("key")
+@limit_option
+@escapes_option
+@database_option
+@value_output_option
+@key_timeout_option
 @connects
 def show(
     connection: Connection,
-    key: Annotated[str, typer.Argument(metavar="KEY", show_default=False)],
-    limit: Limit = None,
-    escapes: Escapes = False,
-    database: Database = 0,
-    output: ValueOutput = "table",
-    timeout: KeyTimeout = 10.0,
+    key: str,
+    limit: int | None,
+    escapes: bool,
+    database: int,
+    output: ValueFormat,
+    timeout: float,
 ) -> None:
     """Show the value of a key of any type; exit code 1 if it does not exist."""
     name, listing = argument_bytes(key, escapes), Listing(limit, output)
@@ -285,7 +317,7 @@ def show(
         rows = [tuple(repr(part) if isinstance(part, float) else _cell(part) for part in one) for one in shown]
         print(table(headings, rows))
     if kind == "none":
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
     listing.end()
 
 
@@ -336,7 +368,7 @@ class Listing:
         for note in self._notes:
             complain(note)
         if self._is_partial:
-            raise typer.Exit(EXIT_PARTIAL)
+            raise Exit(EXIT_PARTIAL)
 
 
 def _delete_prefix(client: Client, prefix: bytes) -> int:
@@ -466,7 +498,7 @@ def with_client(
         except RedanError as error:
             where = "" if error.reason else f"{', '.join(connection.endpoints)}: {error.code}: "
             complain(f"{where}{error}")
-            raise typer.Exit(EXIT_FAILURE) from error
+            raise Exit(EXIT_FAILURE) from error
 
 
 def read_file(file: Path) -> bytes:

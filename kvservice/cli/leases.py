@@ -11,16 +11,16 @@ from __future__ import annotations
 import json
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
-import typer
+import click
 
-from kvservice.cli.app import App, CtlGroup
+from kvservice.cli.command_classes import CtlGroup, Group
 from kvservice.cli.connection import Connection, connects
-from kvservice.cli.ctl import Output, table
-from kvservice.cli.durations import duration_parser
+from kvservice.cli.ctl import OutputFormat, output_option, table
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import KeyTimeout, as_json, with_client
+from kvservice.cli.keys import as_json, key_timeout_option, with_client
+from kvservice.cli.options import Duration, option
 from kvservice.settings.printable import escaped
 
 if TYPE_CHECKING:
@@ -29,15 +29,14 @@ if TYPE_CHECKING:
 
 
 T = TypeVar("T")
-LeaseNumber = Annotated[int, typer.Argument(metavar="LEASE", min=1, help="ID of the lease.", show_default=False)]
-lease_app = App(
-    cls=CtlGroup,
+lease_argument = click.argument("lease", type=click.IntRange(min=1), help="ID of the lease.")
+lease_app = CtlGroup(
+    "lease",
     help="Grant, renew and revoke leases.",
-    no_args_is_help=True,
     epilog=examples("redan ctl lease grant 30s"),
 )
-app = App()
-app.add_typer(lease_app, name="lease")
+app = Group()
+app.add_command(lease_app)
 
 LEASE_TTL_SECONDS_MAX: Final = 30 * 86_400
 RENEWALS_PER_TTL: Final = 3
@@ -45,16 +44,11 @@ RENEWALS_PER_TTL: Final = 3
 
 
 @lease_app.command(epilog=examples("redan ctl lease grant 30s"))
+@click.argument("ttl", type=Duration(1, LEASE_TTL_SECONDS_MAX), metavar="DURATION", help="TTL of the lease.")
+@output_option
+@key_timeout_option
 @connects
-def grant(
-    connection: Connection,
-    ttl: Annotated[
-        float,
-        typer.Argument(metavar="DURATION", parser=duration_parser(1, LEASE_TTL_SECONDS_MAX), help="TTL of the lease."),
-    ],
-    output: Output = "table",
-    timeout: KeyTimeout = 10.0,
-) -> None:
+def grant(connection: Connection, ttl: float, output: OutputFormat, timeout: float) -> None:
     """Create a lease, and show its ID."""
     number, seconds = with_client(
         connection, timeout, 0, lambda client: _call(client, client._requests.grant_lease(ttl))
@@ -63,14 +57,12 @@ def grant(
 
 
 @lease_app.command(epilog=examples("redan ctl lease keep-alive 17", "redan ctl lease keep-alive 17 --once"))
+@lease_argument
+@option("--once", is_flag=True, help="Renew the lease once, and exit.")
+@output_option
+@key_timeout_option
 @connects
-def keep_alive(
-    connection: Connection,
-    lease: LeaseNumber,
-    once: Annotated[bool, typer.Option("--once", help="Renew the lease once, and exit.")] = False,
-    output: Output = "table",
-    timeout: KeyTimeout = 10.0,
-) -> None:
+def keep_alive(connection: Connection, lease: int, once: bool, output: OutputFormat, timeout: float) -> None:
     """Keep renewing a lease until interrupted or until the lease is revoked."""
 
     def keep(client: Client) -> None:
@@ -87,26 +79,22 @@ def keep_alive(
 
 
 @lease_app.command(epilog=examples("redan ctl lease revoke 17"))
+@lease_argument
+@output_option
+@key_timeout_option
 @connects
-def revoke(
-    connection: Connection,
-    lease: LeaseNumber,
-    output: Output = "table",
-    timeout: KeyTimeout = 10.0,
-) -> None:
+def revoke(connection: Connection, lease: int, output: OutputFormat, timeout: float) -> None:
     """Revoke a lease, which deletes its keys and releases its locks."""
     deleted = with_client(connection, timeout, 0, lambda client: _call(client, client._requests.revoke_lease(lease)))
     print(json.dumps({"lease": lease, "deleted": deleted}) if output == "json" else f"{deleted} deleted")
 
 
 @lease_app.command(epilog=examples("redan ctl lease get 17"))
+@lease_argument
+@output_option
+@key_timeout_option
 @connects
-def get(
-    connection: Connection,
-    lease: LeaseNumber,
-    output: Output = "table",
-    timeout: KeyTimeout = 10.0,
-) -> None:
+def get(connection: Connection, lease: int, output: OutputFormat, timeout: float) -> None:
     """Show a lease's remaining TTL, and its keys and locks."""
     found = with_client(connection, timeout, 0, lambda client: client.get_lease(lease))
     if output == "json":
@@ -123,12 +111,10 @@ def get(
 
 
 @lease_app.command("list", epilog=examples("redan ctl lease list -o json"))
+@output_option
+@key_timeout_option
 @connects
-def list_(
-    connection: Connection,
-    output: Output = "table",
-    timeout: KeyTimeout = 10.0,
-) -> None:
+def list_(connection: Connection, output: OutputFormat, timeout: float) -> None:
     """List all leases, the oldest first."""
     numbers = with_client(connection, timeout, 0, lambda client: list(client.list_leases()))
     print(json.dumps(numbers) if output == "json" else table(("LEASE",), [(str(number),) for number in numbers]))

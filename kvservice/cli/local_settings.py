@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from kvservice.cli.local_cluster import FIRST_PORTS, LISTENERS, LocalNode
-from kvservice.cli.settings_parser import parse, serve_parser
+from kvservice.cli.serve import given_in
+from kvservice.cli.setting_flags import load_given
 from kvservice.security.certificates import check_certificates
 from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.sources import ConfigError
@@ -22,10 +23,9 @@ def checked_settings(arguments: Sequence[str], nodes: int) -> Config:
     node = LocalNode("n1", Path("n1"), {one: FIRST_PORTS[one] for one in LISTENERS})
     # Without a list of members, any name and peer address are valid. The flag also overrides the environment.
     flags = [*node.own_flags(), "--initial-cluster", "", *arguments]
-    loaded, _ = parse(serve_parser(), flags, os.environ, OWN_FLAGS)
+    loaded = load_given(given_in(flags), os.environ, OWN_FLAGS)
     check_certificates(loaded)
-    given = vars(serve_parser().parse_known_args(arguments)[0])
-    shared = [SETTINGS[field].flag for field in given if _must_differ(field, loaded.config)]
+    shared = [SETTINGS[field].flag for field in given_in(arguments) if _must_differ(field, loaded.config)]
     if shared and nodes > 1:
         raise ConfigError([f"{flag}: {nodes} nodes cannot share one value; leave it out" for flag in shared])
     return loaded.config

@@ -20,19 +20,20 @@ import signal
 from collections.abc import Sequence
 from math import inf
 from types import FrameType
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Final
 
-import typer
+import click
+from click.exceptions import Exit
 
-from kvservice.cli.app import App, WritingCommand
+from kvservice.cli.command_classes import Group, WritingCommand
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects
-from kvservice.cli.ctl import Output
-from kvservice.cli.durations import duration_option
+from kvservice.cli.ctl import OutputFormat, output_option
+from kvservice.cli.exit_codes import EXIT_CLEAN, EXIT_FAILURE
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import KeyTimeout, as_json, with_client
+from kvservice.cli.keys import as_json, key_timeout_option, with_client
 from kvservice.cli.leases import LEASE_TTL_SECONDS_MAX
-from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE
+from kvservice.cli.options import duration_option
 from kvservice.settings.printable import escaped
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ TOKEN_VARIABLE: Final = "REDAN_LOCK_TOKEN"
 EXIT_CANNOT_EXECUTE: Final = 126
 EXIT_NOT_FOUND: Final = 127
 
-app = App()
+app = Group()
 
 
 class SignalReceived(BaseException):
@@ -53,26 +54,27 @@ class SignalReceived(BaseException):
 @app.command(
     cls=WritingCommand, epilog=examples("redan ctl lock deploy", "redan ctl lock deploy --wait 1m -- ./deploy.sh")
 )
+@click.argument("name", help="Name of the lock.")
+@click.argument("command", nargs=-1, metavar="[-- COMMAND...]", help="Command to run while the lock is held.")
+@duration_option(
+    "--ttl",
+    "If this program dies, the lock is released after this time.",
+    default="10s",
+    least=1,
+    most=LEASE_TTL_SECONDS_MAX,
+)
+@duration_option("--wait", "How long to wait for the lock; by default forever.", least=0, most=inf)
+@output_option
+@key_timeout_option
 @connects
 def lock(
     connection: Connection,
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the lock.", show_default=False)],
-    command: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="-- COMMAND...", help="Command to run while the lock is held.", show_default=False),
-    ] = None,
-    ttl: Annotated[
-        float,
-        duration_option(
-            "--ttl", "If this program dies, the lock is released after this time.", least=1, most=LEASE_TTL_SECONDS_MAX
-        ),
-    ] = 10.0,
-    wait: Annotated[
-        float | None,
-        duration_option("--wait", "How long to wait for the lock; by default forever.", least=0, most=inf),
-    ] = None,
-    output: Output = "table",
-    timeout: KeyTimeout = 10.0,
+    name: str,
+    command: tuple[str, ...],
+    ttl: float,
+    wait: float | None,
+    output: OutputFormat,
+    timeout: float,
 ) -> None:
     """Hold a lock until Ctrl-C, or while a command runs. The command gets the fencing token in REDAN_LOCK_TOKEN."""
 
@@ -102,7 +104,7 @@ def lock(
         # A shell shows this as 130 too. Unlike an exit with that code, it makes bash end the script at Ctrl-C.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.raise_signal(signal.SIGINT)
-    raise typer.Exit(code if code >= 0 else 128 - code)
+    raise Exit(code if code >= 0 else 128 - code)
 
 
 def _stop(number: int, _frame: FrameType | None) -> None:

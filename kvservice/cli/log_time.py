@@ -11,24 +11,26 @@ import json
 from dataclasses import replace
 from typing import Any
 
-import typer
+from click.exceptions import Exit
 
 from kvservice.backup.times import format_time
-from kvservice.cli.app import App
+from kvservice.cli.command_classes import Group
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects
-from kvservice.cli.ctl import Output, Timeout, attempt
+from kvservice.cli.ctl import OutputFormat, attempt, output_option, timeout_option
+from kvservice.cli.exit_codes import EXIT_FAILURE
 from kvservice.cli.help_text import examples
-from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.observability.time_spans import span_text
 from kvservice.state_machine.shard_plan import Plan, ShardState
 
-app = App()
+app = Group()
 
 
 @app.command("set-time-back", epilog=examples("redan ctl set-time-back"))
+@output_option
+@timeout_option(default="2m")
 @connects
-def set_time_back(connection: Connection, output: Output = "table", timeout: Timeout = 120.0) -> None:
+def set_time_back(connection: Connection, output: OutputFormat, timeout: float) -> None:
     """Set the cluster's time back to that of its clocks, after they were ahead and have been corrected."""
     from kvservice.cluster.client import CallFailed
     from redan.backup.v1 import backup_pb2
@@ -58,7 +60,7 @@ def set_time_back(connection: Connection, output: Output = "table", timeout: Tim
     elif len(shards) > 1 and any(each["by_ms"] for each in done):
         print("back up to a new target from now on")
     if len(done) < len(shards):
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
 
 
 def _shards_of(connection: Connection, known: Any) -> list[tuple[int, str, Connection]]:

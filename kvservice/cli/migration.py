@@ -15,16 +15,17 @@ from contextlib import contextmanager
 from enum import StrEnum
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Final
 
-import typer
+import click
+from click.exceptions import Exit
 
-from kvservice.cli.app import App
+from kvservice.cli.command_classes import Group
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, read_password, refuse
-from kvservice.cli.durations import duration_option
+from kvservice.cli.exit_codes import EXIT_FAILURE, EXIT_PARTIAL
 from kvservice.cli.help_text import examples
-from kvservice.cli.settings import EXIT_FAILURE, EXIT_PARTIAL
+from kvservice.cli.options import PATH, duration_option, option
 from kvservice.settings.written_text import bare
 
 if TYPE_CHECKING:
@@ -37,13 +38,12 @@ SOURCE_PASSWORD_VARIABLE: Final = "REDANCTL_SOURCE_PASSWORD"
 ATTEMPT_SECONDS: Final = 10.0
 """Timeout of one attempt, after which the client tries another node."""
 
-app = App()
+app = Group()
 
-Timeout = Annotated[float, duration_option("--timeout", "Give up if the cluster is unavailable this long.")]
+timeout_option = partial(duration_option, "--timeout", "Give up if the cluster is unavailable this long.")
 
 
-def _source_option(name: str, text: str, metavar: str | None = "FILE") -> Any:
-    return typer.Option(name, metavar=metavar, help=text, show_default=False, rich_help_panel="Running server")
+_source_option = partial(option, section="Running server")
 
 
 @app.command(
@@ -55,43 +55,50 @@ def _source_option(name: str, text: str, metavar: str | None = "FILE") -> Any:
         "redan import redis://old:6379 --verify",
     ),
 )
+@click.argument(
+    "sources",
+    nargs=-1,
+    metavar="[SOURCE...]",
+    help="An RDB file, an append-only file, an appendonlydir or its manifest, or a redis:// or rediss:// URL. "
+    "Or one file or directory for each primary of a Redis Cluster.",
+)
+@option("--replace", is_flag=True, help="Overwrite existing keys and libraries.")
+@option("--flush", is_flag=True, help="First remove ALL keys and libraries of the cluster.")
+@option(
+    "--release-deadlines",
+    "release",
+    is_flag=True,
+    help="Import nothing; only end an unfinished import, so that keys expire again.",
+)
+@option("--verify", is_flag=True, help="Import nothing; compare SOURCE with the cluster, and list what differs.")
+@timeout_option(default="30s")
+@_source_option("--no-follow", is_flag=True, help="Copy the server's data once, and exit.")
+@_source_option(
+    "--source-password-file",
+    "password_file",
+    type=PATH,
+    metavar="FILE",
+    help=f"File with the server's password; or set {SOURCE_PASSWORD_VARIABLE}.",
+)
+@_source_option("--source-cacert", "cacert", type=PATH, metavar="FILE", help="CA certificates (PEM) to trust.")
+@_source_option("--source-cert", "cert", type=PATH, metavar="FILE", help="Client certificate (PEM).")
+@_source_option("--source-key", "key", type=PATH, metavar="FILE", help="Private key (PEM) for --source-cert.")
+@_source_option("--allow-evictions", is_flag=True, help="Accept that the server evicts keys while it is read.")
 @connects
 def import_(
     connection: Connection,
-    sources: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="SOURCE",
-            help="An RDB file, an append-only file, an appendonlydir or its manifest, or a redis:// or rediss:// URL. "
-            "Or one file or directory for each primary of a Redis Cluster.",
-            show_default=False,
-        ),
-    ] = None,
-    replace: Annotated[bool, typer.Option("--replace", help="Overwrite existing keys and libraries.")] = False,
-    flush: Annotated[bool, typer.Option("--flush", help="First remove ALL keys and libraries of the cluster.")] = False,
-    release: Annotated[
-        bool,
-        typer.Option(
-            "--release-deadlines", help="Import nothing; only end an unfinished import, so that keys expire again."
-        ),
-    ] = False,
-    verify: Annotated[
-        bool, typer.Option("--verify", help="Import nothing; compare SOURCE with the cluster, and list what differs.")
-    ] = False,
-    timeout: Timeout = 30.0,
-    no_follow: Annotated[bool, _source_option("--no-follow", "Copy the server's data once, and exit.", None)] = False,
-    password_file: Annotated[
-        Path | None,
-        _source_option(
-            "--source-password-file", f"File with the server's password; or set {SOURCE_PASSWORD_VARIABLE}."
-        ),
-    ] = None,
-    cacert: Annotated[Path | None, _source_option("--source-cacert", "CA certificates (PEM) to trust.")] = None,
-    cert: Annotated[Path | None, _source_option("--source-cert", "Client certificate (PEM).")] = None,
-    key: Annotated[Path | None, _source_option("--source-key", "Private key (PEM) for --source-cert.")] = None,
-    allow_evictions: Annotated[
-        bool, _source_option("--allow-evictions", "Accept that the server evicts keys while it is read.", None)
-    ] = False,
+    sources: tuple[str, ...],
+    replace: bool,
+    flush: bool,
+    release: bool,
+    verify: bool,
+    timeout: float,
+    no_follow: bool,
+    password_file: Path | None,
+    cacert: Path | None,
+    cert: Path | None,
+    key: Path | None,
+    allow_evictions: bool,
 ) -> None:
     """Copy the data of Redis or Valkey into a running cluster.
 
@@ -137,7 +144,7 @@ def import_(
             return
         refused = importer.from_server(server, follows=not no_follow) if server else importer.from_files(paths)
     if refused:
-        raise typer.Exit(EXIT_PARTIAL)
+        raise Exit(EXIT_PARTIAL)
 
 
 def _verify(connection: Connection, timeout: float, source: Source | list[Path]) -> None:
@@ -147,7 +154,7 @@ def _verify(connection: Connection, timeout: float, source: Source | list[Path])
     with _running(connection) as display, _target(connection, timeout, connection.endpoints) as target:
         listed = verify(source, target, *opening, display)
     if listed:
-        raise typer.Exit(EXIT_PARTIAL)
+        raise Exit(EXIT_PARTIAL)
 
 
 class ForServer(StrEnum):
@@ -164,22 +171,19 @@ class ForServer(StrEnum):
         "redan export --aof appendonly.aof",
     )
 )
+@option("--rdb", type=PATH, metavar="FILE", help="The RDB file to write.")
+@option("--aof", type=PATH, metavar="FILE", help="Write an append-only file instead.")
+@option(
+    "--for",
+    "server",
+    type=click.Choice(ForServer, case_sensitive=False),
+    help="The server for an RDB file with data newer than Redis 7.2.",
+)
+@option("--force", is_flag=True, help="Overwrite the file if it exists.")
+@timeout_option(default="30s")
 @connects
 def export(
-    connection: Connection,
-    rdb: Annotated[
-        Path | None, typer.Option("--rdb", metavar="FILE", help="The RDB file to write.", show_default=False)
-    ] = None,
-    aof: Annotated[
-        Path | None,
-        typer.Option("--aof", metavar="FILE", help="Write an append-only file instead.", show_default=False),
-    ] = None,
-    server: Annotated[
-        ForServer | None,
-        typer.Option("--for", help="The server for an RDB file with data newer than Redis 7.2.", show_default=False),
-    ] = None,
-    force: Annotated[bool, typer.Option("--force", help="Overwrite the file if it exists.")] = False,
-    timeout: Timeout = 30.0,
+    connection: Connection, rdb: Path | None, aof: Path | None, server: ForServer | None, force: bool, timeout: float
 ) -> None:
     """Write a point-in-time copy of all keys and functions to a file that Redis or Valkey can load.
 
@@ -204,7 +208,7 @@ def export(
     with _running(connection) as display:
         listed = exporter.export(*opening, path, chosen, display)
     if listed:
-        raise typer.Exit(EXIT_PARTIAL)
+        raise Exit(EXIT_PARTIAL)
 
 
 def _sources(connection: Connection, timeout: float) -> ShardSources:
@@ -254,4 +258,4 @@ def _running(connection: Connection) -> Iterator[Display]:
             signal.signal(number, handler)
     display.clear()
     complain(problem)
-    raise typer.Exit(EXIT_FAILURE)
+    raise Exit(EXIT_FAILURE)

@@ -1,9 +1,8 @@
-"""The `redan` command line, except for the part that starts a server (kvservice.cli.settings).
+"""The `redan` command line: its top-level group, and the commands that need no module of their own.
 
 Guarantees: exit codes are 0 success, 1 failure, 2 invalid usage or settings, 3 data directory damaged or in use, 4
     something was left out. `restore` creates a data directory, and only `recover` modifies its data; without `--yes`
     it only truncates a torn tail. A closed output pipe (`redan log DIR | head`) ends a command quietly.
-Leaves to the caller: kvservice.__main__ dispatches `redan serve` itself, to avoid this module's imports.
 """
 
 import os
@@ -11,202 +10,162 @@ import sys
 from collections.abc import Sequence
 from itertools import takewhile
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Final, Literal
 
-import typer
+import click
+from click.exceptions import Exit, NoArgsIsHelpError
 
-from kvservice.cli.app import App, CtlGroup
+from kvservice.cli.command_classes import CtlGroup, Group
+from kvservice.cli.command_table import LazyCommands
 from kvservice.cli.complaint import complain
-from kvservice.cli.completion import COMPLETE_VARIABLE, stand_in
-from kvservice.cli.durations import duration_option, duration_parser
-from kvservice.cli.help_text import examples
-from kvservice.cli.settings import (
+from kvservice.cli.exit_codes import (
     EXIT_CLEAN,
     EXIT_DATA_DIRECTORY,
     EXIT_FAILURE,
+    EXIT_INTERRUPTED,
     EXIT_PARTIAL,
     EXIT_USAGE,
-    config_print_command,
-    serve_command,
 )
+from kvservice.cli.help_text import examples
+from kvservice.cli.options import PATH, Duration, duration_option, option
 from kvservice.settings.printable import printable
 
-program = App(
-    name="redan",
-    help="A key-value service with the Redis API and the guarantees of a consensus log.",
-    no_args_is_help=True,
-    context_settings={"help_option_names": ["-h", "--help"]},
-    epilog=examples("redan serve --data-dir ./data", "redan dev --nodes 3", "redan ctl status", "redan help ctl put"),
-    pretty_exceptions_enable=False,
-)
-config_app = App(
-    help="Show the effective settings, or an example config file.",
-    no_args_is_help=True,
-    epilog=examples("redan config print --origin", "redan config example"),
-)
-ctl_app = App(
-    cls=CtlGroup,
+COMPLETE_VARIABLE: Final = "_REDAN_COMPLETE"
+"""Set by the completion script when it runs the program."""
+
+ctl_app = CtlGroup(
+    "ctl",
+    LazyCommands("ctl"),
     help="Inspect and change a running cluster.\n\nThe options for the connection, --timeout, --database and --output "
     "may also precede the command.",
-    no_args_is_help=True,
     epilog=examples("redan ctl status", "redan ctl --endpoint db1:7410 --cacert ca.pem get greeting"),
 )
-app = App()
-app.add_typer(config_app, name="config")
-app.add_typer(ctl_app, name="ctl")
+app = Group()
+app.add_command(ctl_app)
 
-# The commands that accept every setting as a flag have their own parser, which also handles --help.
-_TAKES_SETTINGS = {"ignore_unknown_options": True, "allow_extra_args": True, "help_option_names": []}
-
-DataDirectory = Annotated[Path, typer.Argument(metavar="DIR", help="Data directory of a node.", show_default=False)]
+directory_argument = click.argument("directory", type=PATH, metavar="DIR", help="Data directory of a node.")
 
 
 def run_command(arguments: Sequence[str]) -> int:
     """Run a command line, given without the program's name, and return its exit code."""
-    if COMPLETE_VARIABLE in os.environ:
-        from kvservice.cli.settings_parser import config_print_parser, serve_parser
-
-        app.command("serve")(stand_in(serve_parser()))
-        config_app.command("print")(stand_in(config_print_parser()))
     try:
-        code = program(args=list(arguments), prog_name="redan", standalone_mode=True)
+        code = program.main(arguments, "redan", COMPLETE_VARIABLE, standalone_mode=False)
+    except NoArgsIsHelpError as error:
+        print(error.format_message())
+        return EXIT_USAGE
+    except click.UsageError as error:
+        complain(error.format_message())
+        if error.ctx is not None:
+            complain(f"see `{error.ctx.command_path} --help`")
+        return EXIT_USAGE
+    except click.Abort as aborted:
+        if isinstance(aborted.__cause__, KeyboardInterrupt):
+            return EXIT_INTERRUPTED
+        raise
     except SystemExit as stopped:
         code = stopped.code
     return code if isinstance(code, int) else EXIT_CLEAN
 
 
-def _print_version(is_asked: bool) -> None:
-    if is_asked and COMPLETE_VARIABLE not in os.environ:
-        version()
-        raise typer.Exit
-
-
-@program.callback()
-def _options(
-    _version: Annotated[
-        bool,
-        typer.Option("--version", "-v", help="Print the version and exit.", callback=_print_version, is_eager=True),
-    ] = False,
-) -> None:
-    """Declare the global options, which precede the command."""
-
-
-@app.command(context_settings=_TAKES_SETTINGS, add_help_option=False)
-def serve(context: typer.Context) -> None:
-    """Run one node until SIGTERM or SIGINT; `redan serve --help` lists every setting."""
-    raise typer.Exit(serve_command(context.args, os.environ))
+@click.group(
+    "redan",
+    cls=Group,
+    commands=LazyCommands("redan"),
+    context_settings={"max_content_width": 120},
+    epilog=examples("redan serve --data-dir ./data", "redan dev --nodes 3", "redan ctl status", "redan help ctl put"),
+)
+@click.version_option(None, "-v", "--version", package_name="redan", message="redan %(version)s")
+def program() -> None:
+    """A key-value service with the Redis API and the guarantees of a consensus log."""
 
 
 @app.command(
     context_settings={"ignore_unknown_options": True, "allow_extra_args": True},
     epilog=examples("redan dev", "redan dev --nodes 5 --dir ./cluster --maxmemory 100mb", "redan dev --shards 3"),
 )
-def dev(
-    context: typer.Context,
-    nodes: Annotated[
-        int | None,
-        typer.Option("--nodes", metavar="N", min=1, max=9, help="Number of nodes; by default 3, or as stored in DIR."),
-    ] = None,
-    shards: Annotated[
-        int | None,
-        typer.Option("--shards", metavar="N", min=1, max=9, help="Run N shards, by default of one node each."),
-    ] = None,
-    directory: Annotated[
-        Path | None, typer.Option("--dir", metavar="DIR", help="Keep the data here; by default it is temporary.")
-    ] = None,
-) -> None:
+@option(
+    "--nodes",
+    type=click.IntRange(min=1, max=9),
+    metavar="N",
+    help="Number of nodes; by default 3, or as stored in DIR.",
+)
+@option("--shards", type=click.IntRange(min=1, max=9), metavar="N", help="Run N shards, by default of one node each.")
+@option("--dir", "directory", type=PATH, metavar="DIR", help="Keep the data here; by default it is temporary.")
+def dev(nodes: int | None, shards: int | None, directory: Path | None) -> None:
     """Run a cluster on this machine until Ctrl-C. Other flags are passed to each `redan serve`."""
     from kvservice.cli.dev import dev_command
 
-    raise typer.Exit(dev_command(nodes, directory, context.args, shards))
+    raise Exit(dev_command(nodes, directory, click.get_current_context().args, shards))
 
 
 @app.command(epilog=examples("redan recover ./data --name n1", "redan recover ./data --name n1 --yes"))
-def recover(
-    directory: DataDirectory,
-    name: Annotated[str, typer.Option("--name", metavar="NAME", help="Name of the node.", show_default=False)],
-    yes: Annotated[bool, typer.Option("--yes", help="Perform the recovery; otherwise only describe it.")] = False,
-    at: Annotated[
-        str, typer.Option("--at", metavar="POINT", help="Refuse unless the directory is at this recovery point.")
-    ] = "",
-) -> None:
+@directory_argument
+@option("--name", required=True, metavar="NAME", help="Name of the node.")
+@option("--yes", is_flag=True, help="Perform the recovery; otherwise only describe it.")
+@option("--at", metavar="POINT", default="", help="Refuse unless the directory is at this recovery point.")
+def recover(directory: Path, name: str, yes: bool, at: str) -> None:
     """Turn a stopped node into a single-node cluster after the majority is permanently lost. Writes may be lost."""
     from kvservice.cli.recover import recover_command
 
     _require_directory(directory)
-    raise typer.Exit(recover_command(directory, name, is_confirmed=yes, point=at))
+    raise Exit(recover_command(directory, name, is_confirmed=yes, point=at))
 
 
 @app.command(epilog=examples("redan reset-admin ./data --user admin --password-file new-password"))
-def reset_admin(
-    directory: DataDirectory,
-    user: Annotated[str, typer.Option("--user", metavar="NAME", help="User to reset or create.", show_default=False)],
-    password_file: Annotated[
-        Path, typer.Option("--password-file", metavar="FILE", help="File with the new password.", show_default=False)
-    ],
-    timeout: Annotated[float, duration_option("--timeout", "How long to wait for the node.")] = 30.0,
-) -> None:
+@directory_argument
+@option("--user", required=True, metavar="NAME", help="User to reset or create.")
+@option("--password-file", type=PATH, required=True, metavar="FILE", help="File with the new password.")
+@duration_option("--timeout", "How long to wait for the node.", default="30s")
+def reset_admin(directory: Path, user: str, password_file: Path, timeout: float) -> None:
     """Give one user a new password and all permissions, through the data directory of a running node."""
     from kvservice.cli.reset_admin import reset_admin_command
 
     _require_directory(directory)
-    raise typer.Exit(reset_admin_command(directory, user, password_file, timeout))
+    raise Exit(reset_admin_command(directory, user, password_file, timeout))
 
 
 @app.command(epilog=examples("redan simulate --seed 7", "redan simulate --seed 1000 --runs 100"))
+@option("--seed", type=click.IntRange(min=0), metavar="N", help="Seed that determines the run; by default random.")
+@option(
+    "--hours",
+    type=Duration(3.6, 100_000 * 3600, unit_seconds=3600),
+    metavar="DURATION",
+    default="6m",
+    help="Simulated time per run; hours if it has no unit.",
+)
+@option("--runs", type=click.IntRange(min=1), metavar="COUNT", default=1, help="Number of seeds to run, from N on.")
+@option(
+    "--trace",
+    type=click.IntRange(min=0, max=300),
+    metavar="LINES",
+    default=60,
+    help="Number of events to show for a failed run.",
+)
+@option(
+    "--shards",
+    type=click.IntRange(min=1, max=8),
+    metavar="N",
+    default=1,
+    help="Number of shards, between which slots move.",
+)
+@option(
+    "--read-mode",
+    type=click.Choice(["follower-lease", "mixed"]),
+    metavar="MODE",
+    help="follower-lease for all nodes, or mixed for any mode at each start; by default the seed chooses.",
+)
 def simulate(
-    seed: Annotated[
-        int | None, typer.Option("--seed", metavar="N", min=0, help="Seed that determines the run; by default random.")
-    ] = None,
-    hours: Annotated[
-        float,
-        typer.Option(
-            "--hours",
-            metavar="DURATION",
-            parser=duration_parser(3.6, 100_000 * 3600, unit_seconds=3600),
-            help="Simulated time per run; hours if it has no unit.",
-        ),
-    ] = 0.1,
-    runs: Annotated[int, typer.Option("--runs", metavar="COUNT", min=1, help="Number of seeds to run, from N on.")] = 1,
-    trace: Annotated[
-        int, typer.Option("--trace", metavar="LINES", min=0, max=300, help="Number of events to show for a failed run.")
-    ] = 60,
-    shards: Annotated[
-        int, typer.Option("--shards", metavar="N", min=1, max=8, help="Number of shards, between which slots move.")
-    ] = 1,
-    read_mode: Annotated[
-        Literal["follower-lease", "mixed"] | None,
-        typer.Option(
-            "--read-mode",
-            metavar="MODE",
-            help="follower-lease for all nodes, or mixed for any mode at each start; by default the seed chooses.",
-        ),
-    ] = None,
+    seed: int | None,
+    hours: float,
+    runs: int,
+    trace: int,
+    shards: int,
+    read_mode: Literal["follower-lease", "mixed"] | None,
 ) -> None:
     """Run a cluster with simulated time, disks, network and faults; exit code 1 if it violates a guarantee."""
     from kvservice.cli.simulate import simulate_command
 
-    raise typer.Exit(simulate_command(seed, hours, runs, trace, shards, read_mode or ""))
-
-
-@config_app.command("print", context_settings=_TAKES_SETTINGS, add_help_option=False)
-def config_print(context: typer.Context) -> None:
-    """Show the settings that `redan serve` would use with the same arguments, and where they come from."""
-    raise typer.Exit(config_print_command(context.args, os.environ))
-
-
-@config_app.command(
-    "example", epilog=examples("redan config example > redan.toml", "redan config example --format env > .env")
-)
-def config_example(
-    file_format: Annotated[
-        Literal["env", "toml"], typer.Option("--format", help="Format of the example.", case_sensitive=False)
-    ] = "toml",
-) -> None:
-    """Print a config file with every setting, its description and its default, commented out."""
-    from kvservice.settings.examples import example_environment, example_toml
-
-    sys.stdout.write(example_environment() if file_format == "env" else example_toml())
+    raise Exit(simulate_command(seed, hours, runs, trace, shards, read_mode or ""))
 
 
 @app.command(epilog=examples("redan version"))
@@ -218,7 +177,8 @@ def version() -> None:
 
 
 @app.command(epilog=examples("redan verify ./data"))
-def verify(directory: DataDirectory) -> None:
+@directory_argument
+def verify(directory: Path) -> None:
     """Verify the checksums of a data directory; exit code 3 if something is damaged."""
     from kvservice.cli.verify import verify_directory
     from persistence.errors import DiskFailed
@@ -228,23 +188,20 @@ def verify(directory: DataDirectory) -> None:
         report = verify_directory(directory)
     except DiskFailed as error:
         complain(error)
-        raise typer.Exit(EXIT_FAILURE) from error
+        raise Exit(EXIT_FAILURE) from error
     columns = max(len(finding.file) for finding in report.findings)
     for finding in report.findings:
         print(printable(f"{finding.file:<{columns}}  {finding.state:<9}  {finding.detail}"))
     if not report.is_sound:
         complain("the data directory is damaged")
-        raise typer.Exit(EXIT_DATA_DIRECTORY)
+        raise Exit(EXIT_DATA_DIRECTORY)
 
 
 @app.command(epilog=examples("redan log ./data", "redan log ./data --from 1000 --json"))
-def log(
-    directory: DataDirectory,
-    first_index: Annotated[int, typer.Option("--from", metavar="INDEX", min=0, help="First index to print.")] = 0,
-    as_json: Annotated[
-        bool, typer.Option("--json", help="One JSON object per line; non-UTF-8 bytes as \\xNN.")
-    ] = False,
-) -> None:
+@directory_argument
+@option("--from", "first_index", type=click.IntRange(min=0), metavar="INDEX", default=0, help="First index to print.")
+@option("--json", "as_json", is_flag=True, help="One JSON object per line; non-UTF-8 bytes as \\xNN.")
+def log(directory: Path, first_index: int, as_json: bool) -> None:
     """Print the Raft log: every entry with its commands, quoted as in redis-cli."""
     from kvservice.cli.inspect import EntryPrinter
     from persistence.disk import RealDisk
@@ -270,7 +227,7 @@ def log(
     except StorageError as error:
         sys.stdout.flush()
         complain(error)
-        raise typer.Exit(EXIT_FAILURE if isinstance(error, DiskFailed) else EXIT_DATA_DIRECTORY) from error
+        raise Exit(EXIT_FAILURE if isinstance(error, DiskFailed) else EXIT_DATA_DIRECTORY) from error
     if 0 < first_index < oldest_index:
         omissions.append(
             f"the log begins at entry {oldest_index}; the entries from {first_index} up to that one are compacted"
@@ -278,19 +235,16 @@ def log(
     for omission in omissions:
         complain(omission)
     if omissions:
-        raise typer.Exit(EXIT_PARTIAL)
+        raise Exit(EXIT_PARTIAL)
 
 
 @app.command("help", epilog=examples("redan help", "redan help ctl put"))
-def help_of(
-    command: Annotated[
-        list[str] | None, typer.Argument(metavar="COMMAND...", help="The command, in one or more words.")
-    ] = None,
-) -> None:
+@click.argument("command", nargs=-1, metavar="[COMMAND...]", help="The command, in one or more words.")
+def help_of(command: tuple[str, ...]) -> None:
     """Show the help of a command."""
     # Pass on only command names. After `--` or an option, --help would be taken as a value and the command would run.
     names = takewhile(lambda word: not word.startswith("-"), command or ())
-    raise typer.Exit(run_command([*names, "--help"]))
+    raise Exit(run_command([*names, "--help"]))
 
 
 @app.command(
@@ -300,21 +254,23 @@ def help_of(
         "redan completion fish > ~/.config/fish/completions/redan.fish",
     )
 )
-def completion(
-    shell: Annotated[
-        Literal["bash", "zsh", "fish"], typer.Argument(metavar="SHELL", help="bash, zsh or fish.", case_sensitive=False)
-    ],
-) -> None:
+@click.argument(
+    "shell",
+    type=click.Choice(["bash", "zsh", "fish"], case_sensitive=False),
+    metavar="SHELL",
+    help="bash, zsh or fish.",
+)
+def completion(shell: Literal["bash", "zsh", "fish"]) -> None:
     """Print a shell completion script for commands, flags and their values."""
-    from typer.completion import get_completion_script  # type: ignore[attr-defined]
+    from click.shell_completion import shell_complete
 
-    print(get_completion_script(prog_name="redan", complete_var=COMPLETE_VARIABLE, shell=shell))
+    shell_complete(program, {}, "redan", COMPLETE_VARIABLE, f"{shell}_source")
 
 
 def _require_directory(directory: Path) -> None:
     if not directory.is_dir():
         complain(f"{directory}: no such directory")
-        raise typer.Exit(EXIT_USAGE)
+        raise Exit(EXIT_USAGE)
     if not (directory / "wal").is_dir():
         complain(f"{directory}: not a data directory of Redan (it has no wal/)")
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)

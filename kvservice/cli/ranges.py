@@ -6,55 +6,64 @@ Guarantees: the same as kvservice.cli.keys, which also says what is left to the 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Any
 
-import typer
+import click
 
-from kvservice.cli.app import App
+from kvservice.cli.command_classes import Group
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import table
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import (
-    Database,
-    KeyTimeout,
-    Limit,
     Listing,
-    ValueOutput,
+    ValueFormat,
     argument_bytes,
     as_json,
+    database_option,
+    key_timeout_option,
+    limit_option,
     print_raw_entries,
+    value_output_option,
     with_client,
 )
-from kvservice.cli.typed import Escapes
+from kvservice.cli.options import option
+from kvservice.cli.typed import escapes_option
 from kvservice.settings.printable import escaped, printable
 
 if TYPE_CHECKING:
     from redan_client import Client, RangeEntry
 
 
-From = Annotated[str | None, typer.Option("--from", metavar="KEY", help="Range start, inclusive.", show_default=False)]
-To = Annotated[str | None, typer.Option("--to", metavar="KEY", help="Range end, exclusive.", show_default=False)]
+from_option = option("--from", "start", metavar="KEY", help="Range start, inclusive.")
+to_option = option("--to", "end", metavar="KEY", help="Range end, exclusive.")
 
-app = App()
+app = Group()
 
 
 @app.command("range", epilog=examples("redan ctl range config/", "redan ctl range --from a --to m --keys-only"))
+@click.argument("prefix", required=False, metavar="[PREFIX]", help="Key prefix; by default all keys.")
+@from_option
+@to_option
+@option("--reverse", is_flag=True, help="List in descending order.")
+@option("--keys-only", is_flag=True, help="Do not show values.")
+@limit_option
+@escapes_option
+@database_option
+@value_output_option
+@key_timeout_option
 @connects
 def range_(
     connection: Connection,
-    prefix: Annotated[
-        str | None,
-        typer.Argument(metavar="PREFIX", help="Key prefix; by default all keys.", show_default=False),
-    ] = None,
-    start: From = None,
-    end: To = None,
-    reverse: Annotated[bool, typer.Option("--reverse", help="List in descending order.")] = False,
-    keys_only: Annotated[bool, typer.Option("--keys-only", help="Do not show values.")] = False,
-    limit: Limit = None,
-    escapes: Escapes = False,
-    database: Database = 0,
-    output: ValueOutput = "table",
-    timeout: KeyTimeout = 10.0,
+    prefix: str | None,
+    start: str | None,
+    end: str | None,
+    reverse: bool,
+    keys_only: bool,
+    limit: int | None,
+    escapes: bool,
+    database: int,
+    output: ValueFormat,
+    timeout: float,
 ) -> None:
     """List keys in order."""
     keys, listing = range_arguments(prefix, start, end, escapes), Listing(limit, output)

@@ -55,6 +55,8 @@ def advice_without_command(flag: str) -> str | None:
     """Return what to type instead of a flag that follows `redan` directly."""
     if any(flag == setting.flag for setting in SETTINGS.values()):
         return "it is a flag of `redan serve`"
+    if flag.endswith("-completion"):
+        return "use `redan completion SHELL`"
     if advice := redis_server_advice(flag):
         return f"`redan serve` runs a node: {advice}"
     if flag == "--endpoint" or flag in REDIS_CLI_ADVICE:

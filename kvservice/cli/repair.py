@@ -9,39 +9,39 @@ from __future__ import annotations
 
 import json
 from datetime import UTC, datetime
-from typing import Annotated, Any, Final
+from functools import partial
+from typing import Any, Final
 
-import typer
+import click
+from click.exceptions import Exit
 
-from kvservice.cli.app import App
+from kvservice.cli.command_classes import Group
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, checked, connects
-from kvservice.cli.ctl import Output, attempt, table
-from kvservice.cli.durations import duration_option
+from kvservice.cli.ctl import OutputFormat, attempt, output_option, table
+from kvservice.cli.exit_codes import EXIT_FAILURE
 from kvservice.cli.help_text import examples
 from kvservice.cli.keys import as_json
-from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.cli.options import duration_option, option
 from kvservice.settings.printable import escaped, printable, quoted
 from kvservice.settings.values import parse_member_name
 
 EXPIRY_TIME_MAX_MS: Final = 253_402_300_799_000
 """The end of the year 9999, the latest time that `datetime` can represent."""
 
-LongTimeout = Annotated[float, duration_option("--timeout", "Timeout of the whole command.", most=86_400)]
+long_timeout_option = partial(duration_option, "--timeout", "Timeout of the whole command.", most=86_400)
 
-app = App()
+app = Group()
 
 
 @app.command(epilog=examples("redan ctl diff", "redan ctl diff --limit 1000 -o json"))
+@option(
+    "--limit", type=click.IntRange(min=1, max=1000), metavar="N", default=100, help="Maximum number of keys to show."
+)
+@output_option
+@long_timeout_option(default="1h")
 @connects
-def diff(
-    connection: Connection,
-    limit: Annotated[
-        int, typer.Option("--limit", metavar="N", min=1, max=1000, help="Maximum number of keys to show.")
-    ] = 100,
-    output: Output = "table",
-    timeout: LongTimeout = 3600.0,
-) -> None:
+def diff(connection: Connection, limit: int, output: OutputFormat, timeout: float) -> None:
     """Show the keys on which the members differ; exit code 1 if there are any."""
     from redan.repair.v1 import repair_pb2
 
@@ -54,19 +54,15 @@ def diff(
     for member in found.not_compared:
         complain(f"{member} was not compared: it does not answer, runs an earlier version, or is behind")
     if found.keys or found.tables or found.not_compared:
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
 
 
 @app.command(epilog=examples("redan ctl repair --trust n1"))
+@option("--trust", required=True, metavar="NAME", help="The member whose data is correct.")
+@output_option
+@long_timeout_option(default="1h")
 @connects
-def repair(
-    connection: Connection,
-    trust: Annotated[
-        str, typer.Option("--trust", metavar="NAME", help="The member whose data is correct.", show_default=False)
-    ],
-    output: Output = "table",
-    timeout: LongTimeout = 3600.0,
-) -> None:
+def repair(connection: Connection, trust: str, output: OutputFormat, timeout: float) -> None:
     """Replace the data of every member that has diverged from the trusted one, one member at a time."""
     from redan.repair.v1 import repair_pb2
 
@@ -83,7 +79,7 @@ def repair(
     for each in done.left:
         complain(f"{each.name} was not repaired: it {each.reason}")
     if done.left:
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
 
 
 def _differences_as_json(found: Any) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from typing import Final
 
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import read_password, refuse
-from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE
+from kvservice.cli.exit_codes import EXIT_CLEAN, EXIT_FAILURE
 from kvservice.security.admin_reset import write_request
 from kvservice.settings.printable import printable
 

@@ -3,28 +3,30 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated, Final
+from typing import Final
 
-import typer
+import click
+from click.exceptions import Exit
 
+from kvservice.cli.command_classes import Command
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, checked, connects
-from kvservice.cli.settings import EXIT_FAILURE, EXIT_USAGE
+from kvservice.cli.exit_codes import EXIT_FAILURE, EXIT_USAGE
+from kvservice.cli.help_text import examples
+from kvservice.cli.options import option
 from kvservice.settings.printable import printable
 from kvservice.settings.values import parse_reachable_address
 
 TIMEOUT_SECONDS: Final = 15.0
 
 
+@click.command(cls=Command, epilog=examples("redan ctl shard adopt new-host:7400 --endpoint host1:7400 --yes"))
+@click.argument(
+    "nodes", nargs=-1, required=True, metavar="HOST:PORT...", help="grpc_addr of one node of each new shard."
+)
+@option("--yes", is_flag=True, help="Do it; the lost shards must never start again.")
 @connects
-def adopt(
-    connection: Connection,
-    nodes: Annotated[
-        list[str],
-        typer.Argument(metavar="HOST:PORT...", help="grpc_addr of one node of each new shard.", show_default=False),
-    ],
-    yes: Annotated[bool, typer.Option("--yes", help="Do it; the lost shards must never start again.")] = False,
-) -> None:
+def adopt(connection: Connection, nodes: tuple[str, ...], yes: bool) -> None:
     """Replace lost shards by ones that were recovered, or restored with --alone. --endpoint names a living shard."""
     from kvservice.backup import adopting
     from kvservice.backup.errors import BackupError, UsageError
@@ -44,4 +46,4 @@ def adopt(
         print(*map(printable, asyncio.run(run())), sep="\n")
     except BackupError as error:
         complain(error)
-        raise typer.Exit(EXIT_USAGE if isinstance(error, UsageError) else EXIT_FAILURE) from None
+        raise Exit(EXIT_USAGE if isinstance(error, UsageError) else EXIT_FAILURE) from None

@@ -10,30 +10,31 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable
+from functools import partial
 from time import monotonic, sleep
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
-import typer
+import click
+from click.exceptions import Exit
 
-from kvservice.cli.app import App, CtlGroup
+from kvservice.cli.command_classes import CtlGroup, Group
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
-from kvservice.cli.ctl import Output, OutputFormat, Timeout, attempt, table
-from kvservice.cli.durations import duration_option
+from kvservice.cli.ctl import OutputFormat, attempt, output_option, table, timeout_option
+from kvservice.cli.exit_codes import EXIT_FAILURE, EXIT_PARTIAL
 from kvservice.cli.help_text import examples
-from kvservice.cli.settings import EXIT_FAILURE, EXIT_PARTIAL
+from kvservice.cli.options import duration_option, option
 from kvservice.cli.shard_adopt import adopt
 from kvservice.keyspace.slots import SLOTS
 from kvservice.state_machine.shard_plan import HOME, HOME_SLOT, SHARDS_MAX
 
-shard_app = App(
-    cls=CtlGroup,
+shard_app = CtlGroup(
+    "shard",
     help="Divide the keys among several shards.",
-    no_args_is_help=True,
     epilog=examples("redan ctl shard prepare", "redan ctl shard add 1 2", "redan ctl shard list"),
 )
-app = App()
-app.add_typer(shard_app, name="shard")
+app = Group()
+app.add_command(shard_app)
 
 CALL_SECONDS: Final = 120.0
 """For computing a plan, which measures every slot."""
@@ -44,23 +45,23 @@ RANGES_SHOWN: Final = 4
 GOES_ON: Final = "It goes on; see `redan ctl shard list`, or end it with `redan ctl shard stop`"
 RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
-Numbers = Annotated[list[str], typer.Argument(metavar="SHARD...", help="Numbers of shards, from 0 to 31.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would move, and change nothing.")]
-AllowPause = Annotated[
-    bool, typer.Option("--allow-pause", help="Also move slots above 4 MiB, each of which pauses both of its shards.")
-]
-NoWait = Annotated[bool, typer.Option("--no-wait", help="Return once the plan is written.")]
-PlanTimeout = Annotated[float, duration_option("--timeout", "How long to wait; the move goes on.", most=604_800)]
+numbers_argument = click.argument(
+    "numbers", nargs=-1, required=True, metavar="SHARD...", help="Numbers of shards, from 0 to 31."
+)
+dry_run_option = option("--dry-run", is_flag=True, help="Show what would move, and change nothing.")
+allow_pause_option = option(
+    "--allow-pause", is_flag=True, help="Also move slots above 4 MiB, each of which pauses both of its shards."
+)
+no_wait_option = option("--no-wait", is_flag=True, help="Return once the plan is written.")
+plan_timeout_option = partial(duration_option, "--timeout", "How long to wait; the move goes on.", most=604_800)
 DAY_SECONDS: Final = 86_400.0
 
 
 @shard_app.command(epilog=examples("redan ctl shard prepare", "redan ctl shard prepare --undo"))
+@option("--undo", is_flag=True, help="Turn the rules off again.")
+@timeout_option(default="20s")
 @connects
-def prepare(
-    connection: Connection,
-    undo: Annotated[bool, typer.Option("--undo", help="Turn the rules off again.")] = False,
-    timeout: Timeout = 20.0,
-) -> None:
+def prepare(connection: Connection, undo: bool, timeout: float) -> None:
     """Turn on the rules for several shards while there is still one, so that you can try your programs."""
     from redan.shard.v1 import shard_pb2
 
@@ -70,8 +71,10 @@ def prepare(
 
 
 @shard_app.command("list", epilog=examples("redan ctl shard list", "redan ctl shard list -o json"))
+@output_option
+@timeout_option(default="10s")
 @connects
-def list_shards(connection: Connection, output: Output = "table", timeout: Timeout = 10.0) -> None:
+def list_shards(connection: Connection, output: OutputFormat, timeout: float) -> None:
     """Show the shards, their slots, and how many slots have yet to move; exit code 4 if a shard does not answer."""
     listed = attempt(_lister(connection, timeout))
     if output == "json":
@@ -87,19 +90,25 @@ def list_shards(connection: Connection, output: Output = "table", timeout: Timeo
             complain(problem)
     # A shard that has a leader is described in full, and its problem only says why its slots wait.
     if any(shard.problem and not shard.leader for shard in listed.shards):
-        raise typer.Exit(EXIT_PARTIAL)
+        raise Exit(EXIT_PARTIAL)
 
 
 @shard_app.command(epilog=examples("redan ctl shard add 1 2", "redan ctl shard add 3 --dry-run"))
+@numbers_argument
+@dry_run_option
+@allow_pause_option
+@no_wait_option
+@output_option
+@plan_timeout_option(default="1d")
 @connects
 def add(
     connection: Connection,
-    numbers: Numbers,
-    dry_run: DryRun = False,
-    allow_pause: AllowPause = False,
-    no_wait: NoWait = False,
-    output: Output = "table",
-    timeout: PlanTimeout = DAY_SECONDS,
+    numbers: tuple[str, ...],
+    dry_run: bool,
+    allow_pause: bool,
+    no_wait: bool,
+    output: OutputFormat,
+    timeout: float,
 ) -> None:
     """Give shards that have registered their share of the slots."""
     change = {"numbers": [*map(_number_of, _items(numbers))]}
@@ -107,15 +116,21 @@ def add(
 
 
 @shard_app.command(epilog=examples("redan ctl shard remove 2"))
+@numbers_argument
+@dry_run_option
+@allow_pause_option
+@no_wait_option
+@output_option
+@plan_timeout_option(default="1d")
 @connects
 def remove(
     connection: Connection,
-    numbers: Numbers,
-    dry_run: DryRun = False,
-    allow_pause: AllowPause = False,
-    no_wait: NoWait = False,
-    output: Output = "table",
-    timeout: PlanTimeout = DAY_SECONDS,
+    numbers: tuple[str, ...],
+    dry_run: bool,
+    allow_pause: bool,
+    no_wait: bool,
+    output: OutputFormat,
+    timeout: float,
 ) -> None:
     """Move all slots away from shards. Stop their nodes only once they are retired."""
     change = {"numbers": [*map(_number_of, _items(numbers))]}
@@ -123,18 +138,23 @@ def remove(
 
 
 @shard_app.command(epilog=examples("redan ctl shard rebalance", "redan ctl shard rebalance --shards 4"))
+@option(
+    "--shards", type=click.IntRange(min=1, max=32), metavar="N", help="Use shards 0 to N-1, once all have registered."
+)
+@dry_run_option
+@allow_pause_option
+@no_wait_option
+@output_option
+@plan_timeout_option(default="1d")
 @connects
 def rebalance(
     connection: Connection,
-    shards: Annotated[
-        int | None,
-        typer.Option("--shards", metavar="N", min=1, max=32, help="Use shards 0 to N-1, once all have registered."),
-    ] = None,
-    dry_run: DryRun = False,
-    allow_pause: AllowPause = False,
-    no_wait: NoWait = False,
-    output: Output = "table",
-    timeout: PlanTimeout = DAY_SECONDS,
+    shards: int | None,
+    dry_run: bool,
+    allow_pause: bool,
+    no_wait: bool,
+    output: OutputFormat,
+    timeout: float,
 ) -> None:
     """Give all active shards equally many slots, moving as few as possible."""
     deadline_s = monotonic() + timeout
@@ -146,16 +166,23 @@ def rebalance(
 
 
 @shard_app.command(epilog=examples("redan ctl shard move 100-200,866 --to 1"))
+@click.argument("slots", nargs=-1, required=True, metavar="SLOTS...", help="Slots and ranges, such as 100-200,866.")
+@option("--to", type=click.IntRange(min=0, max=31), required=True, metavar="SHARD", help="The shard that gets them.")
+@dry_run_option
+@allow_pause_option
+@no_wait_option
+@output_option
+@plan_timeout_option(default="1d")
 @connects
 def move(
     connection: Connection,
-    slots: Annotated[list[str], typer.Argument(metavar="SLOTS...", help="Slots and ranges, such as 100-200,866.")],
-    to: Annotated[int, typer.Option("--to", metavar="SHARD", min=0, max=31, help="The shard that gets them.")],
-    dry_run: DryRun = False,
-    allow_pause: AllowPause = False,
-    no_wait: NoWait = False,
-    output: Output = "table",
-    timeout: PlanTimeout = DAY_SECONDS,
+    slots: tuple[str, ...],
+    to: int,
+    dry_run: bool,
+    allow_pause: bool,
+    no_wait: bool,
+    output: OutputFormat,
+    timeout: float,
 ) -> None:
     """Move some slots to a shard. The slot of {home} stays on shard 0."""
     ranges = [*map(_range_of, _items(slots))]
@@ -169,17 +196,19 @@ def move(
 
 
 @shard_app.command(epilog=examples("redan ctl shard stop"))
+@no_wait_option
+@output_option
+@plan_timeout_option(default="1d")
 @connects
-def stop(
-    connection: Connection, no_wait: NoWait = False, output: Output = "table", timeout: PlanTimeout = DAY_SECONDS
-) -> None:
+def stop(connection: Connection, no_wait: bool, output: OutputFormat, timeout: float) -> None:
     """End the current plan, and leave every slot where it is now."""
     _carry_out(connection, output, timeout, no_wait, stop={})
 
 
 @shard_app.command(epilog=examples("redan ctl shard serve --endpoint host4:7400"))
+@timeout_option(default="10s")
 @connects
-def serve(connection: Connection, timeout: Timeout = 10.0) -> None:
+def serve(connection: Connection, timeout: float) -> None:
     """Let a shard serve that has started and reaches no other shard. Do this only if it was not replaced."""
     from redan.shard.v1 import shard_pb2
 
@@ -188,10 +217,10 @@ def serve(connection: Connection, timeout: Timeout = 10.0) -> None:
     print("the node serves, and the other nodes of its shard follow within seconds")
 
 
-shard_app.command(epilog=examples("redan ctl shard adopt new-host:7400 --endpoint host1:7400 --yes"))(adopt)
+shard_app.add_command(adopt)
 
 
-def _items(arguments: list[str]) -> list[str]:
+def _items(arguments: tuple[str, ...]) -> list[str]:
     """Split arguments at commas and blanks, but not within a range. If there is nothing else, return an empty item."""
     return re.sub(r"\s*[-\u2013]\s*", "-", " ".join(arguments)).replace(",", " ").split() or [""]
 
@@ -269,7 +298,7 @@ def _carry_out(connection: Connection, output: OutputFormat, timeout_s: float, n
         raise
     if problem:
         complain(problem)
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
     if output == "table":
         print("the plan is done")
 

@@ -11,7 +11,7 @@ import sys
 from secrets import randbelow
 from typing import Final
 
-from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE
+from kvservice.cli.exit_codes import EXIT_CLEAN, EXIT_FAILURE
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.report import HOUR_SECONDS, Failure, Report, simulate, total_line
 

@@ -22,17 +22,19 @@ import os
 import sys
 from math import isfinite
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-import typer
+import click
+from click.exceptions import Exit
 
-from kvservice.cli.app import App
+from kvservice.cli.command_classes import Group
 from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
-from kvservice.cli.ctl import Output, table
+from kvservice.cli.ctl import OutputFormat, output_option, table
+from kvservice.cli.exit_codes import EXIT_FAILURE
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import ABSENT, Database, KeyTimeout, read_file, with_client
-from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.cli.keys import ABSENT, database_option, key_timeout_option, read_file, with_client
+from kvservice.cli.options import PATH, option
 from kvservice.cli.typed import words_of
 from kvservice.settings.printable import escaped, printable_json
 
@@ -43,7 +45,7 @@ if TYPE_CHECKING:
 COMPARISONS: Final = {b"=": "equal", b"!=": "not_equal", b">": "greater", b"<": "less"}
 SYNTAX_HINT: Final = "a line begins with if, then or else"
 
-app = App()
+app = Group()
 
 
 class Statement(NamedTuple):
@@ -57,22 +59,19 @@ class Statement(NamedTuple):
 @app.command(
     epilog=examples("redan ctl txn 'if a = 1' 'then SET a 2' 'else GET a'", "redan ctl txn --file transfer.txt")
 )
+@click.argument("line", nargs=-1, metavar="[LINE...]", help="Such as 'if a = 1' 'then SET a 2' 'else GET a'.")
+@option("--file", type=PATH, metavar="FILE", help="Read the lines from a file; - is standard input.")
+@database_option
+@output_option
+@key_timeout_option
 @connects
 def txn(
     connection: Connection,
-    line: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="LINE...", help="Such as 'if a = 1' 'then SET a 2' 'else GET a'.", show_default=False),
-    ] = None,
-    file: Annotated[
-        Path | None,
-        typer.Option(
-            "--file", metavar="FILE", help="Read the lines from a file; - is standard input.", show_default=False
-        ),
-    ] = None,
-    database: Database = 0,
-    output: Output = "table",
-    timeout: KeyTimeout = 10.0,
+    line: tuple[str, ...],
+    file: Path | None,
+    database: int,
+    output: OutputFormat,
+    timeout: float,
 ) -> None:
     """Atomically run the `then` commands if all conditions hold, or else the `else` commands with exit code 1.
 
@@ -96,7 +95,7 @@ def txn(
             commands = [" ".join(map(escaped, one.words)) for one in ran]
             print(table(("COMMAND", "REPLY"), list(zip(commands, map(_cell, result.results), strict=True))))
     if not result.succeeded or any(isinstance(reply, Exception) for reply in result.results):
-        raise typer.Exit(EXIT_FAILURE)
+        raise Exit(EXIT_FAILURE)
 
 
 def _statements_in(lines: list[bytes]) -> list[Statement]:

@@ -10,14 +10,13 @@ from __future__ import annotations
 import os
 import re
 from codecs import BOM_UTF8
-from typing import Annotated, Final
+from typing import Final
 
-import typer
-
+from kvservice.cli.options import option
 from kvservice.settings.printable import ESCAPES, printable
 from kvservice.settings.written_text import NOT_UTF8
 
-Escapes = Annotated[bool, typer.Option("--escapes", help=r"Interpret escapes such as \n, \x00 and \\ in arguments.")]
+escapes_option = option("--escapes", is_flag=True, help=r"Interpret escapes such as \n, \x00 and \\ in arguments.")
 
 _NAMED: Final = {escape.encode(): character.encode() for character, escape in ESCAPES.items()}
 _ESCAPE: Final = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|.?)", re.DOTALL)

@@ -5,7 +5,7 @@ Guarantees: an unknown name is an error that suggests the closest known name. Th
     value is stripped in every source, and so are quotes, except around a secret. Paths are interpreted by
     settings/written_paths. A duration may have a unit in every source. A port without a host in cluster_addr gets the
     hosts of resp_addr.
-Leaves to the caller: splitting a command line into flags (kvservice.cli.settings) and printing `ConfigError.problems`.
+Leaves to the caller: splitting a command line into flags (kvservice.cli.serve) and printing `ConfigError.problems`.
 Precedence: flag, then REDAN_… variable, then TOML or environment file (`--config` or REDAN_CONFIG), then default.
 """
 

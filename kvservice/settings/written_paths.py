@@ -11,16 +11,16 @@ import os
 import re
 from typing import Final
 
-from kvservice.settings.written_text import unquoted
+from kvservice.settings.written_text import BYTE_ORDER_MARK, unquoted
 
 # A node would create any other path, such as `$HOME/data`, below its working directory, and start without its data.
-_PLAIN_START: Final = re.compile(r"[\w .,+=@-]*(/|$)")
+_PLAIN_START: Final = re.compile(r"[\w./@+-](?!:|.?\\)|$")
 
 
 def path_of(written: str) -> tuple[str, str]:
     """Return the expanded path, or the literal one with a warning if that exists. Raises ValueError."""
     # A leading tab is not padding: it is what TOML makes of "\temp".
-    path = os.path.expanduser(unquoted(written.rstrip().lstrip(" ")))
+    path = os.path.expanduser(unquoted(written.removeprefix(BYTE_ORDER_MARK).rstrip().lstrip(" ")))
     if path != written and os.path.lexists(written):
         return written, f"{written!r} exists under this very name, so it is used instead of {path!r}"
     if (path.isprintable() and _PLAIN_START.match(path)) or os.path.lexists(path):

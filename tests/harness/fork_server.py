@@ -152,8 +152,9 @@ def _import_as_a_node_does() -> None:
     for prepare in (grpc_poller.prefer_system_names, grpc_poller.prefer_poller, grpc_poller.keep_quiet):
         prepare(os.environ)
     import kvservice.__main__
-    import kvservice.cli.settings
-    import kvservice.cli.settings_parser
+    import kvservice.cli.program
+    import kvservice.cli.serve
+    import kvservice.cli.setting_flags
     import kvservice.process.server  # noqa: F401
 
 

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import redis
 
+from kvservice.cli.exit_codes import EXIT_PARTIAL
 from kvservice.cli.program import run_command
-from kvservice.cli.settings import EXIT_PARTIAL
 from kvservice.keyspace.slots import slot_of
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import POLL_S, TIMEOUT_S

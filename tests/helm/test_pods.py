@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvservice.cli.settings import EXIT_PARTIAL
+from kvservice.cli.exit_codes import EXIT_PARTIAL
 from tests.helm.charts import CHART, HELMS, Manifest, ci_options, manifests, pod_of
 from tests.helm.test_values import refusal
 

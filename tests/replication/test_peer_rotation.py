@@ -8,7 +8,7 @@ from itertools import product
 import grpc
 import pytest
 
-from kvservice.cli.settings import serve_command
+from kvservice.cli.program import run_command
 from redan.raft.v1 import raft_pb2
 from replication.peer_secret import ClusterSecret
 from tests.harness.certificates import authority, certificate
@@ -95,7 +95,7 @@ async def test_peer_port_with_optional_tls_closes_silent_connection(tmp_path, pe
 
 
 def test_invalid_secret_or_tls_rotation_settings_are_rejected_at_startup(tmp_path, pems, capsys, monkeypatch):
-    monkeypatch.setattr("kvservice.security.certificates.load", lambda _name: None)
+    monkeypatch.setattr("kvservice.security.certificates.HAS_HTTP2", False)
     tls = f"--peer-tls-cert {pems[0].certificate} --peer-tls-key {pems[0].key} --peer-tls-ca {pems[0].authority}"
     for options, told in (
         ("--requirepass-alternate hush", "requirepass_alternate needs requirepass"),
@@ -103,9 +103,9 @@ def test_invalid_secret_or_tls_rotation_settings_are_rejected_at_startup(tmp_pat
         (f"--cluster-secret {'hush' * 4} --cluster-secret-alternate hush", "cluster_secret_alternate has 4 characters"),
         ("--peer-tls-optional yes", "peer_tls_optional needs peer_tls_ca"),
         (f"{tls} --peer-tls-ca-alternate {pems[1].key}", f"--peer-tls-ca-alternate: {pems[1].key} holds no certific"),
-        (f"{tls} --peer-tls-optional yes", "--peer-tls-optional: without the compiled modules a node cannot serve"),
+        (f"{tls} --peer-tls-optional yes", "--peer-tls-optional: grpc.aio cannot serve"),
     ):
-        assert serve_command(("--data-dir", str(tmp_path / "n1"), *options.split()), {}) == 2
+        assert run_command(("serve", "--data-dir", str(tmp_path / "n1"), *options.split())) == 2
         (line,) = capsys.readouterr().err.splitlines()
         assert told in line
         assert "hush" not in line

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvservice.cli.settings import serve_command
+from kvservice.cli.program import run_command
 from replication.peer_pems import PeerTls
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports
@@ -65,7 +65,7 @@ def test_unusable_peer_tls_file_is_rejected_as_invalid_setting(
         (tls._replace(authority=tls.key), f"--peer-tls-ca: {tls.key} holds no certificate (PEM) of a CA: "),
         (tls._replace(key=other.key), f"--peer-tls-cert: {tls.certificate} and {other.key} are no certificate (PEM) "),
     ):
-        assert serve_command(("--data-dir", str(tmp_path / "n1"), *options(given)), {}) == 2
+        assert run_command(("serve", "--data-dir", str(tmp_path / "n1"), *options(given))) == 2
         (line,) = capsys.readouterr().err.splitlines()
         assert line.startswith(f"redan: {told}")
     assert not (tmp_path / "n1").exists()

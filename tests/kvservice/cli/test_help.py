@@ -12,17 +12,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.main import get_command, get_group
 
 from kvservice.cli import command_table
-from kvservice.cli.app import split_global_options
+from kvservice.cli.command_classes import split_global_options
 from kvservice.cli.program import program as redan
 from kvservice.cli.program import run_command
-from kvservice.cli.settings_parser import COMMON_SETTINGS, config_print_parser, serve_parser
+from kvservice.cli.setting_flags import COMMON_SETTINGS
 from kvservice.settings.config import SETTINGS
 from tests.helm.charts import program
-
-OWN_PARSERS = {("serve",): serve_parser, ("config", "print"): config_print_parser}
 
 
 def walk(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
@@ -31,8 +28,7 @@ def walk(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, 
         yield from walk(inner, (*path, name))
 
 
-# Not the parser that conftest.py caches: parsing a subcommand without its parents changes its help option.
-COMMANDS = dict(walk(get_command.__wrapped__(redan)))
+COMMANDS = dict(walk(redan))
 
 
 def printed(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
@@ -63,10 +59,8 @@ def test_help_of_every_cli_command_has_examples_that_parse(
             words = ["ctl", *rest, *options]
         called = max((known for known in COMMANDS if tuple(words[: len(known)]) == known), key=len)
         assert not hasattr(COMMANDS[called], "commands"), f"{words} names no command"
-        if called in OWN_PARSERS:
-            OWN_PARSERS[called]().parse_args(words[len(called) :])
-        else:
-            COMMANDS[called].make_context("redan", words[len(called) :])
+        given = COMMANDS[called].make_context("redan", words[len(called) :]).params
+        assert not [word for word in given.get("words", ()) if word.startswith("-")]
 
 
 @pytest.mark.parametrize("path", [(), ("serve",), ("dev",), ("config", "print"), ("ctl", "put")], ids=" ".join)
@@ -79,8 +73,9 @@ def test_cli_help_command_and_help_flags_print_same_text(
 def test_cli_command_table_lists_exactly_the_commands_that_the_modules_define() -> None:
     files = Path(command_table.__file__).parent.glob("*.py")
     modules = [file.stem for file in files if "\napp = " in file.read_text()]
-    defined = {module: " ".join(get_group(import_module(f"kvservice.cli.{module}").app).commands) for module in modules}
-    assert defined == command_table.COMMANDS["redan"] | command_table.COMMANDS["ctl"]
+    defined = {module: {*import_module(f"kvservice.cli.{module}").app.commands} for module in modules}
+    listed = command_table.COMMANDS["redan"] | command_table.COMMANDS["ctl"]
+    assert defined == {module: {*names.split()} for module, names in listed.items()}
 
 
 def test_cli_help_shows_every_command_under_its_heading(capsys):
@@ -89,7 +84,7 @@ def test_cli_help_shows_every_command_under_its_heading(capsys):
     rest = printed(capsys, "--help")
     for heading, names in sections.items():
         for word in (heading, *names.split()):
-            _, found, rest = rest.partition(f" {word} ")
+            _, found, rest = rest.partition(f"\n{word}:" if word == heading else f"\n  {word} ")
             assert found, word
 
 

@@ -38,7 +38,7 @@ def imported_by(*arguments):
 
 def test_cli_help_imports_neither_client_nor_server_modules():
     modules = imported_by("--help")
-    assert "typer" in modules
+    assert "click" in modules
     assert not among(modules, *OF_A_SERVER, "asyncio", "ssl", "grpc", "redan_client", "kvservice.cli.keys")
 
 
@@ -61,6 +61,12 @@ def test_server_and_cli_get_command_import_only_the_python_modules_they_need(tmp
     assert not among(of_get, *OF_A_SERVER, *other_commands, "rich")
 
     assert "kvservice.process.server" in at_start
-    tools = ("kvservice.cli.program", "kvservice.simulation", "kvservice.migration", "kvservice.backup.store")
-    assert not among(at_start, *tools, "typer", "rich", "redan_client")
+    tools = (
+        "kvservice.cli.backup",
+        "kvservice.cli.ctl",
+        "kvservice.simulation",
+        "kvservice.migration",
+        "kvservice.backup.store",
+    )
+    assert not among(at_start, *tools, "dotenv", "rich", "redan_client")
     assert not later

@@ -208,7 +208,7 @@ def test_cli_key_commands_exit_with_code_2_on_invalid_arguments(
 @pytest.mark.parametrize("ttl", ["inf", "1e+20", "0"])
 def test_cli_put_rejects_invalid_ttl_and_prints_allowed_range(ttl: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run_command(["ctl", "put", "k", "v", "--ttl", ttl]) == 2
-    said = " ".join(capsys.readouterr().err.replace("│", " ").split())
+    said = " ".join(capsys.readouterr().err.split())
     assert f"'{ttl}' is out of range; it must be from 1ms to 3652500d" in said
 
 

@@ -203,7 +203,11 @@ def test_printed_configuration_shows_where_each_setting_came_from(
     ("arguments", "problem"),
     [
         (["--maxmemroy", "1"], "--maxmemroy: no such setting; did you mean --maxmemory?"),
-        (["--maxmemory"], "argument --maxmemory: expected one argument"),
+        (["--maxmemory"], "--maxmemory needs a value; if that begins with --, write --maxmemory=VALUE"),
+        (
+            ["--requirepass", "--name=a"],
+            "--requirepass needs a value; if that begins with --, write --requirepass=VALUE",
+        ),
         (["--fsync=never"], "--fsync: 'never' is refused; fsync takes one of always, interval, os"),
         (["--config", "/absent.toml"], "/absent.toml: cannot be read: No such file or directory"),
         (["now"], "unexpected argument 'now'"),
@@ -226,7 +230,7 @@ def test_cli_subprocess_exits_with_code_2_on_usage_error_and_0_on_success() -> N
 
 
 def test_help_of_serve_command_lists_every_setting() -> None:
-    # From Python 3.13 on, a flag that has an alias is followed by a comma.
+    # A flag that has an alias is followed by a comma.
     words = run_program("serve", "--help").stdout.replace(",", " ").split()
     assert [setting.flag for setting in SETTINGS.values() if setting.flag not in words] == []
 

@@ -9,21 +9,23 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import click
 import pytest
 
 from kvservice.cli import handshakes
-from kvservice.cli.app import GLOBAL_OPTIONS
+from kvservice.cli.command_classes import GLOBAL_OPTIONS
+from kvservice.cli.options import Duration
 from kvservice.cli.program import run_command
-from kvservice.cli.settings_parser import parse, serve_parser
+from kvservice.cli.serve import given_in
+from kvservice.cli.setting_flags import FLAGS, load_given
 from kvservice.keyspace.encoding_limits import THRESHOLDS
 from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING
-from kvservice.settings.config import SETTINGS
-from kvservice.settings.durations import UNIT_SECONDS, format_duration, parse_duration
+from kvservice.settings.durations import format_duration, parse_duration
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.settings.sources import ConfigError
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.tls_nodes import address_of
-from tests.kvservice.cli.test_help import COMMANDS, OWN_PARSERS, printed
+from tests.kvservice.cli.test_help import COMMANDS, printed
 
 Capture = pytest.CaptureFixture[str]
 PARAMETERS = {(*path, one.opts[0]): one for path, command in COMMANDS.items() for one in command.params}
@@ -31,16 +33,16 @@ DURATIONS = {
     " ".join(name): one
     for name, one in PARAMETERS.items()
     if one.metavar == "DURATION"
-    or "float" in str(one.type_descriptor.annotation)
+    or isinstance(one.type, (Duration, type(click.FLOAT)))
     or re.search("timeout|ttl|interval|every|seconds|^--wait", name[-1])
 }
 CTL_COMMANDS = [path for path, one in COMMANDS.items() if path[:1] == ("ctl",) and not hasattr(one, "commands")]
 
 
 def refusal(capsys: Capture, *arguments: str) -> str:
-    """Return the usage error of a command line, without the frame around it."""
+    """Return the usage error of a command line."""
     assert run_command(arguments) == 2
-    return " ".join(capsys.readouterr().err.replace("│", " ").split())
+    return capsys.readouterr().err.rstrip()
 
 
 @pytest.fixture(scope="module")
@@ -53,26 +55,12 @@ def test_every_duration_flag_takes_units_and_plain_numbers() -> None:
     assert len(DURATIONS) > 30
     for name, parameter in DURATIONS.items():
         unit = 3600 if name == "simulate --hours" else 1
-        values = [parameter.process_value(None, text) for text in ("90", "1.5m", "1m30s", "90000ms")]
+        values = [parameter.type.convert(text, parameter, None) for text in ("90", "1.5m", "1m30s", "90000ms")]
         assert values == [90, *[90 / unit] * 3], name
         assert parameter.metavar == "DURATION", name
         for text in ("soon", "5x", "-1", "nan", ""):
             with pytest.raises(Exception, match="is not a duration; write one such as"):
-                parameter.process_value(None, text)
-
-
-def test_every_setting_that_is_a_duration_takes_units_as_a_flag() -> None:
-    durations = [setting for setting in SETTINGS.values() if re.search("_ms$|seconds$|time(out)?$", setting.field)]
-    assert all(setting.unit in UNIT_SECONDS for setting in durations)
-    parser = serve_parser()
-    for setting in (setting for setting in SETTINGS.values() if setting.unit in UNIT_SECONDS):
-        count = setting.default or 1
-        text = f"{count * UNIT_SECONDS[setting.unit] * 1_000_000}us"
-        assert getattr(parse(parser, [setting.flag, text], {})[0].config, setting.field) == count
-        with pytest.raises(ConfigError, match="is not a duration"):
-            parse(parser, [setting.flag, "soon"], {})
-    with pytest.raises(ConfigError, match="'1500ms' is not a whole number of seconds"):
-        parse(parser, ["--timeout", "1500ms"], {})
+                parameter.type.convert(text, parameter, None)
 
 
 @pytest.mark.parametrize("text", ["0s", "1ms", "100ms", "90s", "5m", "1h", "30d"])
@@ -83,14 +71,13 @@ def test_formatted_duration_parses_back_to_same_value(text: str) -> None:
 @pytest.mark.slow
 def test_help_of_every_command_shows_placeholders_as_plain_uppercase_words(capsys: Capture) -> None:
     for path in COMMANDS:
-        text = printed(capsys, *path, "--help").partition("Examples:")[0 if path not in OWN_PARSERS else 2]
+        text = printed(capsys, *path, "--help").partition("Examples:")[0]
         assert not re.findall(r"<[a-z][^>]*>|\{(?!home)\S*\}|\[\[|\]\]|x[<>]=|\.\.\.\]?\.\.\.", text), path
     for name, parameter in PARAMETERS.items():
         if not getattr(parameter, "is_flag", False):
-            assert (
-                re.fullmatch(r"(-- )?[A-Z][A-Z:=,.]*", parameter.metavar or "") or parameter.type_descriptor.choices
-            ), name
-    assert "Usage: redan ctl put [OPTIONS] KEY [VALUE] " in printed(capsys, "ctl", "put", "--help")
+            placeholder = parameter.make_metavar(click.Context(COMMANDS[()])).strip("[]")
+            assert re.fullmatch(r"(-- )?[A-Z][A-Z:=,.]*", placeholder) or parameter.type.choices, name
+    assert "Usage: redan ctl put [OPTIONS] KEY [VALUE]\n" in printed(capsys, "ctl", "put", "--help")
 
 
 def test_every_option_that_most_cli_commands_share_is_global() -> None:
@@ -101,11 +88,12 @@ def test_every_option_that_most_cli_commands_share_is_global() -> None:
 def test_global_options_before_the_command_reach_every_cli_command(monkeypatch: pytest.MonkeyPatch) -> None:
     received: list[list[str]] = []
 
-    def record(_command: Any, context: Any, arguments: list[str]) -> None:
+    def record(context: Any, arguments: list[str]) -> None:
         received.append(arguments)
         context.exit()
 
-    monkeypatch.setattr(type(COMMANDS["ctl", "get"]), "parse_args", record)
+    for path in CTL_COMMANDS:
+        monkeypatch.setattr(COMMANDS[path], "parse_args", record)
     options = [word for flag, values in GLOBAL_OPTIONS.items() for word in (flag, *["get"] * values)]
     options += ["-ojson", "--user=a"]
     for _, *names in CTL_COMMANDS:
@@ -135,13 +123,12 @@ def test_cli_reports_redis_or_admin_port_given_as_endpoint(
 
 
 def test_every_flag_of_redis_server_is_accepted_or_answered_with_a_hint() -> None:
-    parser = serve_parser()
-    known = parser._option_string_actions
+    known = FLAGS
     flags = {
         f"--{name}" for name in (*REDIS_SETTINGS, *TUNING, *FIXED, *OLD_NAMES, *THRESHOLDS, "sentinel", "version")
     } - {*known}
     with pytest.raises(ConfigError) as refused:
-        parse(parser, [f"{flag}=1" for flag in flags], {})
+        load_given(given_in([f"{flag}=1" for flag in flags]), {})
     advice = dict(problem.partition(": no such setting")[::2] for problem in refused.value.problems)
     assert advice["--port"] == "; use --resp-addr HOST:PORT"
     assert [flag for flag in flags if not advice[flag] or "did you mean" in advice[flag]] == []

@@ -1,24 +1,22 @@
-"""The Typer application of which all groups of commands are made, so that they have one style and the same errors.
+"""The classes of all commands and groups, so that they have one style of help and the same errors.
 
-Guarantees: the help shows placeholders as `KEY [VALUE]`, `KEY...`, `--timeout DURATION` and `--output table|json`,
-    without types or ranges. An option of redis-cli or redis-server is answered with the option to use instead.
+Guarantees: an option of redis-cli or redis-server is answered with the option to use instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from collections import defaultdict
+from collections.abc import Mapping
+from typing import Final
 
-import typer
-from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
+import click
+from click.exceptions import Exit
 
 from kvservice.cli.command_advice import advice_on_command
-from kvservice.cli.command_table import COMMANDS, LazyCommands
+from kvservice.cli.command_table import COMMANDS, HELP_SECTIONS
 from kvservice.cli.complaint import complain
+from kvservice.cli.options import Option
 from kvservice.cli.redis_cli_flags import HOST_ADVICE, REDIS_CLI_ADVICE
-from kvservice.settings.durations import format_duration
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 GLOBAL_OPTIONS: Final[Mapping[str, int]] = {
     "--endpoint": 1, "--user": 1, "--password-file": 1, "--tls": 0, "--cacert": 1, "--cert": 1, "--key": 1,
@@ -39,41 +37,8 @@ def split_global_options(arguments: list[str]) -> tuple[list[str], list[str]]:
     return arguments[:end], arguments[end:]
 
 
-class _Option(TyperOption):
-    def display_type_rich(self, ctx: Any) -> str | None:
-        return None if self.is_flag else self.metavar or self.display_type(ctx).strip("<>")
-
-    def _get_number_range_help_str(self) -> None:
-        return None
-
-    def _get_default_string(self, *, default_value: Any, **more: Any) -> str:
-        if self.metavar == "DURATION" and self.name != "hours":
-            default_value = format_duration(default_value)
-        return super()._get_default_string(default_value=default_value, **more)
-
-
-class _Argument(TyperArgument):
-    def display_type_rich(self, ctx: Any) -> None:
-        return None
-
-    def _get_number_range_help_str(self) -> None:
-        return None
-
-    def get_usage_pieces(self, ctx: Any) -> list[str]:
-        name = self.display_name_raw.removesuffix("...") + ("" if self.nargs == 1 else "...")
-        return [name if self.required else f"[{name}]"]
-
-
-def _restyled(parameters: list[Any]) -> list[Any]:
-    # Typer lets an application choose the class of its commands, but not that of their parameters.
-    for parameter in parameters:
-        parameter.__class__ = _Option if isinstance(parameter, TyperOption) else _Argument
-    return parameters
-
-
-def _add_advice(error: Any, advice: str | None) -> None:
-    if advice:
-        error.message, error.possibilities = f"{error.message}; {advice}", None
+def _with_advice(error: click.NoSuchOption, advice: str | None) -> click.UsageError:
+    return click.UsageError(f"No such option: {error.option_name}; {advice}", error.ctx) if advice else error
 
 
 def _note_host_flag(arguments: list[str]) -> None:
@@ -83,40 +48,53 @@ def _note_host_flag(arguments: list[str]) -> None:
         complain(f"-h shows the help; {HOST_ADVICE}")
 
 
-class Command(TyperCommand):
+class Command(click.Command):
     """A command in the common style."""
 
-    def get_params(self, ctx: Any) -> list[Any]:
-        """Return the options and arguments."""
-        return _restyled(super().get_params(ctx))
+    def get_help_option_names(self, ctx: click.Context) -> list[str]:
+        """Return the flags that show the help."""
+        return ["-h", "--help"]
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the options, each under its heading."""
+        sections: dict[str, list[tuple[str, str]]] = defaultdict(list)
+        for each in self.get_params(ctx):
+            if isinstance(each, click.Option) and (row := each.get_help_record(ctx)):
+                sections[each.section if isinstance(each, Option) else "Options"].append(row)
+        for heading, rows in sections.items():
+            with formatter.section(heading):
+                formatter.write_dl(rows, col_max=22)
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the examples with their line breaks."""
+        formatter.write(f"\n{self.epilog}\n")
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments, and explain an option of redis-cli."""
         if not any("--endpoint" in parameter.opts for parameter in self.params):
             return super().parse_args(ctx, args)
         given = [*args]
         try:
             return super().parse_args(ctx, args)
-        except typer.Exit:
+        except Exit:
             _note_host_flag(given)
             raise
-        except typer.TyperException as error:
-            _add_advice(error, REDIS_CLI_ADVICE.get(getattr(error, "option_name", "")))
-            raise
+        except click.NoSuchOption as error:
+            raise _with_advice(error, REDIS_CLI_ADVICE.get(error.option_name)) from None
 
 
 class WritingCommand(Command):
     """A command that writes, and whose arguments can be any text, also `-h`."""
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Refuse a help flag after an argument, because a script would take the exit code 0 for a write."""
-        options = [each for each in self.params if isinstance(each, TyperOption)]
+        options = [each for each in self.params if isinstance(each, click.Option)]
         with_value = {flag for option in options if not option.is_flag for flag in option.opts}
         has_argument, words = False, iter(args)
         for word in words:
             if word == "--":
                 break
-            if has_argument and word in ctx.help_option_names:
+            if has_argument and word in self.get_help_option_names(ctx):
                 advice = f"; {HOST_ADVICE}" if word == "-h" else ""
                 ctx.fail(f"nothing was done; if {word} is an argument, put -- before it{advice}")
             if word in with_value:
@@ -129,24 +107,33 @@ class WritingCommand(Command):
         return args
 
 
-class _Group(TyperGroup):
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options)
-        if self.name in COMMANDS:
-            self.commands = LazyCommands(self.name)
+class Group(click.Group, Command):
+    """A group of commands, which its help lists in the order of their declaration."""
 
-    def get_params(self, ctx: Any) -> list[Any]:
-        return _restyled(super().get_params(ctx))
+    command_class = Command
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        """Return the names of the commands."""
+        return list(self.commands)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write each command under its heading, with the whole first paragraph of its help."""
+        for heading, names in HELP_SECTIONS.get(self.name or "", {"Commands": " ".join(self.commands)}).items():
+            rows = [(name, (self.commands[name].help or "").partition("\n\n")[0]) for name in names.split()]
+            with formatter.section(heading):
+                formatter.write_dl([(name, " ".join(text.split())) for name, text in rows])
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments, and explain an option of another program."""
         try:
             return super().parse_args(ctx, args)
-        except typer.TyperException as error:
-            if flag := getattr(error, "option_name", ""):
-                _add_advice(error, self.advice_on(flag))
-            raise
+        except click.NoSuchOption as error:
+            raise _with_advice(error, self.advice_on(error.option_name)) from None
 
-    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command that the first argument names, or explain one of another program."""
         is_unknown = args[0] not in self.commands and not ctx.resilient_parsing
         if self.name in COMMANDS and is_unknown and (advice := advice_on_command(self.name, args[0])):
             ctx.fail(f"No such command {args[0]!r}; {advice}")
@@ -159,32 +146,19 @@ class _Group(TyperGroup):
         return advice_without_command(flag)
 
 
-class CtlGroup(_Group):
+class CtlGroup(Group):
     """A group of `redan ctl`, which passes the global options on to its command."""
 
-    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Move the global options behind the name of the command, and parse the arguments."""
         options, rest = split_global_options(args)
         is_command = bool(rest) and not rest[0].startswith("-")
         try:
             return super().parse_args(ctx, [rest[0], *options, *rest[1:]] if is_command else [*rest])
-        except typer.Exit:
+        except Exit:
             _note_host_flag([word for word in rest if word not in self.commands])
             raise
 
     def advice_on(self, flag: str) -> str | None:
         """Return what to type instead of an unknown option."""
         return REDIS_CLI_ADVICE.get(flag)
-
-
-class App(typer.Typer):
-    """A group of commands."""
-
-    def __init__(self, *, cls: type[TyperGroup] = _Group, **options: Any) -> None:
-        super().__init__(cls=cls, **options)
-
-    def command(
-        self, *names: Any, cls: type[TyperCommand] | None = Command, **options: Any
-    ) -> Callable[[Function], Function]:
-        """Return a decorator that adds a command."""
-        return super().command(*names, cls=cls, **options)
