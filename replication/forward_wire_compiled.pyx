@@ -6,12 +6,12 @@ encoders, and return None for anything else.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
-from libc.stdint cimport UINT32_MAX
+from libc.stdint cimport UINT32_MAX, uint8_t, uint64_t
 from libc.string cimport memcpy
 
-from replication import batch_messages as _messages
+from replication.protobuf cimport Reader, put_number, put_varint, take_flag, take_number, take_part, take_varint
 
-include "protobuf.pxi"
+from replication import batch_messages as _messages
 
 cdef object BatchRequest = _messages.BatchRequest
 cdef object BatchResponse = _messages.BatchResponse

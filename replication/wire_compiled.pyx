@@ -8,13 +8,14 @@ Leaves to the caller: all other requests, and saying what is wrong with an inval
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
+from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy, memmove
+
+from replication.protobuf cimport Reader, put_number, put_varint, take_flag, take_number, take_part
 
 from msgspec import structs as _structs
 
 from replication.core import messages as _messages
-
-include "protobuf.pxi"
 
 cdef object astuple = _structs.astuple
 cdef object AppendEntries = _messages.AppendEntries

@@ -16,6 +16,7 @@ from compiled_modules import LUA, make_plan, prerequisites_in
 from tests.harness.process import ROOT, NodeProcess
 from tests.image.sources import source_files
 
+MARK_IN_C = '__attribute__((used)) static const char mark[] = "changed declarations";'
 LUA_HOST = "kvservice.scripting.host"
 BUILD_WHEEL = "from setuptools.build_meta import build_wheel; build_wheel('dist')"
 
@@ -122,12 +123,13 @@ def checkout(tmp_path, monkeypatch):
 @pytest.mark.slow
 def test_build_compiles_only_the_modules_that_include_a_changed_file(checkout):
     assert checkout.build() == set()
-    included = checkout.folder / "replication/protobuf.pxi"
-    replace_keeping_time(included, included.read_text() + "\nCHANGED = True\n")
+    included = checkout.folder / "replication/protobuf.pxd"
+    replace_keeping_time(included, included.read_text() + f"\ncdef extern from *:\n    '{MARK_IN_C}'\n")
     assert not checkout.is_current()
-    assert checkout.build() == {"replication.wire_compiled", "replication.forward_wire_compiled"}
-    check = "from replication import wire_compiled, forward_wire_compiled; assert wire_compiled.CHANGED"
-    checkout.run("-c", check).check_returncode()
+    users = {f"replication.{name}wire_compiled" for name in ("", "forward_")}
+    assert checkout.build() == {*users, "kvservice.grpc.changes", "kvservice.grpc.front"}
+    [binary] = (checkout.folder / "replication").glob("wire_compiled.*.so")
+    assert b"changed declarations" in binary.read_bytes()
 
 
 @pytest.mark.slow

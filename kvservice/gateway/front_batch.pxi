@@ -139,7 +139,7 @@ cdef class CommandBatch:
                     # The writes of a disconnected client are in the log and must still run; discard the replies.
                     out = &front._discarded if transport._phase == CLOSED else &transport._out
                     if transport._part is not None:
-                        started_ns = clock_ns()
+                        started_ns = now_ns()
                     try:
                         stopped = front._run(self._commands.content, at, end, out, transport._protocol, None)
                     except MemoryError as error:
@@ -148,7 +148,7 @@ cdef class CommandBatch:
                         transport._session.reply_failed(error)
                         stopped = end
                     if transport._part is not None:
-                        transport._part.work_ns += clock_ns() - started_ns
+                        transport._part.work_ns += now_ns() - started_ns
                     front._discarded.size = 0
                     front._answered(transport)
                 if stopped < end:

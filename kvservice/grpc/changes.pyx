@@ -10,6 +10,8 @@ from cpython.long cimport PyLong_CheckExact
 from libc.stdint cimport uint8_t, uint64_t
 from libc.string cimport memcpy
 
+from replication.protobuf cimport put_varint, varint_bytes
+
 cdef enum:
     # The field `changes` of a WatchResponse, the fields of a KeyChange, and the values of ChangeKind.
     CHANGES = 2
@@ -26,13 +28,10 @@ cdef struct Out:
 
 
 cdef inline void _put_varint(Out *out, uint64_t number) noexcept:
-    while True:
-        if out.content != NULL:
-            out.content[out.size] = number & 127 | (128 if number > 127 else 0)
-        out.size += 1
-        number >>= 7
-        if not number:
-            return
+    if out.content == NULL:
+        out.size += varint_bytes(number)
+    else:
+        out.size = put_varint(out.content + out.size, number) - out.content
 
 
 cdef inline void _put_number(Out *out, int field, uint64_t number) noexcept:

@@ -37,21 +37,11 @@ from libc.stdlib cimport free, realloc
 from libc.string cimport memcmp, memcpy, memmove
 
 from kvservice.grpc.nghttp2 cimport *
+from kvservice.sockets.epoll cimport *
+from replication.protobuf cimport put_varint
 
 from kvservice.dispatch import backpressure
 from kvservice.grpc.front_context import REQUEST_TOO_LATE, UNAUTHENTICATED_MESSAGE_BYTES_MAX, refused, seconds_of
-
-cdef extern from "<sys/epoll.h>" nogil:
-    ctypedef union epoll_data_t:
-        void* ptr
-    struct epoll_event:
-        uint32_t events
-        epoll_data_t data
-    int epoll_create1(int flags)
-    int epoll_ctl(int epoll, int operation, int descriptor, epoll_event* event)
-    int epoll_wait(int epoll, epoll_event* events, int most, int timeout_ms)
-    enum:
-        EPOLL_CLOEXEC, EPOLL_CTL_ADD, EPOLL_CTL_MOD, EPOLLIN, EPOLLOUT
 
 cdef extern from "<sys/socket.h>" nogil:
     int shutdown(int descriptor, int how)

@@ -71,16 +71,10 @@ cdef class FastPathCalls:
 
 cdef bytes _framed_value(bytes head, bytes value):
     """Return a prefixed message of ``head`` and field 2. The caller appends the bytes of a long value."""
-    cdef Py_ssize_t before = PyBytes_GET_SIZE(head), length = PyBytes_GET_SIZE(value), rest = length
+    cdef Py_ssize_t before = PyBytes_GET_SIZE(head), length = PyBytes_GET_SIZE(value)
     cdef uint8_t[12] field
-    cdef int field_size = 1
     field[0] = 0x12
-    while rest > 127:
-        field[field_size] = rest & 127 | 128
-        field_size += 1
-        rest >>= 7
-    field[field_size] = rest
-    field_size += 1
+    cdef Py_ssize_t field_size = put_varint(&field[1], length) - &field[0]
     cdef Py_ssize_t size = before + field_size + length
     cdef Py_ssize_t copied = length if length <= COPIED_BYTES_MAX else 0
     cdef bytes made = PyBytes_FromStringAndSize(NULL, PREFIX_BYTES + size - length + copied)

@@ -51,7 +51,6 @@ cdef struct Pending:
 
 cdef unsigned slot_at(const char* key, Py_ssize_t size) noexcept nogil
 cdef uint32_t crc32_at(const char* key, Py_ssize_t size) noexcept nogil
-cdef bint spells_integer(const char* text, Py_ssize_t size, long long* value) noexcept nogil
 cdef bint has_prefix(tuple prefixes, const char* key, Py_ssize_t size) noexcept
 cdef bint is_of_interest(object interest, bytes key) except -1
 cdef bint find(object db, bytes key, Found* found) except -1

@@ -128,7 +128,7 @@ cdef list _texts_of_intset(bytes packed):
 cdef object _set(_Reader reader, const _Limits* limits):
     cdef Py_ssize_t count = _count(reader), longest = 0, first
     cdef bint fits_intset = count <= limits.intset_entries, are_numbers = fits_intset
-    cdef int64_t number
+    cdef long long number
     cdef list texts
     cdef bytes text
     value = Set()
@@ -138,7 +138,7 @@ cdef object _set(_Reader reader, const _Limits* limits):
         texts = _strings(reader, min(<Py_ssize_t>PIECE, count - first), &longest)
         value.extend(texts)
         for text in texts:
-            are_numbers = are_numbers and _integer(<const uint8_t*>PyBytes_AS_STRING(text), len(text), &number)
+            are_numbers = are_numbers and spells_integer(PyBytes_AS_STRING(text), len(text), &number)
     if are_numbers:
         return _finished(value, count, INTSET)
     if fits_intset and count <= limits.set_entries and longest <= limits.set_bytes:
@@ -149,9 +149,9 @@ cdef object _set(_Reader reader, const _Limits* limits):
 cdef object _score_of(bytes text):
     """Parse a score. Return None for what Python must handle: infinity, -0, and unexpected characters."""
     cdef char letter
-    cdef int64_t number = 0
+    cdef long long number = 0
     cdef double score
-    if _integer(<const uint8_t*>PyBytes_AS_STRING(text), len(text), &number):
+    if spells_integer(PyBytes_AS_STRING(text), len(text), &number):
         return <double>number
     for letter in text:
         if letter not in b"0123456789+-.eE":

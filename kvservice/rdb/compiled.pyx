@@ -11,10 +11,12 @@ from cpython.object cimport PyObject
 from libc.math cimport signbit
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
+from kvservice.protocol.integers cimport digits_before, spells_integer
 from kvservice.keyspace.database_compiled cimport (
     Found, Pending, commit, look_up, nothing_pending, set_expiry, slot_at, store, string_cost,
 )
 from kvservice.structures.entries cimport Id, id_of, number_of, packed as packed_entry
+from kvservice.structures.listpack_sizes cimport backlen_bytes, element_bytes, integer_element_bytes
 
 from kvservice import structures
 from kvservice.rdb import lzf
@@ -47,38 +49,15 @@ cdef enum:
     END = 0xFF
 
 
-cdef bint _integer(const uint8_t* text, Py_ssize_t size, int64_t* number) noexcept:
-    """Parse a canonical 64-bit integer into ``number``; return whether the text is one."""
-    cdef Py_ssize_t at = size > 0 and text[0] == c"-", first = at
-    cdef uint64_t value = 0
-    if at == size or size - at > DIGITS_MAX or (text[at] == c"0" and size > 1):
-        return False
-    while at < size:
-        if not c"0" <= text[at] <= c"9":
-            return False
-        value = value * 10 + (text[at] - c"0")
-        at += 1
-    if value > (<uint64_t>1 << 63) - 1 + first:
-        return False
-    number[0] = <int64_t>(0 - value) if first else <int64_t>value
-    return True
-
-
 cdef bytes _shown(int64_t number):
     """Return an integer as text."""
     cdef char[DIGITS_MAX + 2] digits
-    cdef uint64_t rest = <uint64_t>number if number >= 0 else 0 - <uint64_t>number
-    cdef int at = sizeof(digits)
-    while True:
-        at -= 1
-        digits[at] = c"0" + rest % 10
-        rest //= 10
-        if not rest:
-            break
+    cdef char* end = digits + sizeof(digits)
+    cdef char* first = digits_before(end, <uint64_t>number if number >= 0 else 0 - <uint64_t>number)
     if number < 0:
-        at -= 1
-        digits[at] = c"-"
-    return PyBytes_FromStringAndSize(digits + at, sizeof(digits) - at)
+        first -= 1
+        first[0] = c"-"
+    return PyBytes_FromStringAndSize(first, end - first)
 
 
 # -- strings of the RDB format -----------------------------------------------------------------------------------------
@@ -100,9 +79,9 @@ cdef uint8_t* _write_length(uint8_t* to, uint64_t size) noexcept:
 cdef uint8_t* _write_string(uint8_t* to, bytes text) except NULL:
     cdef const uint8_t* source = <const uint8_t*>PyBytes_AS_STRING(text)
     cdef Py_ssize_t size = PyBytes_GET_SIZE(text), width
-    cdef int64_t number = 0
+    cdef long long number = 0
     cdef bytes packed
-    if _integer(source, size, &number) and -(<int64_t>1 << 31) <= number < <int64_t>1 << 31:
+    if spells_integer(<const char*>source, size, &number) and -(<int64_t>1 << 31) <= number < <int64_t>1 << 31:
         width = 1 if -128 <= number < 128 else 2 if -32768 <= number < 32768 else 4
         to[0] = <uint8_t>(0xC0 | width >> 1)
         memcpy(to + 1, &number, width)
@@ -368,11 +347,6 @@ def read_keys(
 # -- listpacks ---------------------------------------------------------------------------------------------------------
 
 
-cdef inline int _backlen_width(uint64_t size) noexcept:
-    """Return the number of 7-bit groups in an element's backlen, as Redis counts them."""
-    return 1 if size < 128 else 2 if size < 16383 else 3 if size < 2097151 else 4 if size < 268435455 else 5
-
-
 cdef void _write_backlen(uint8_t* to, uint64_t size, int width) noexcept:
     cdef int at = width
     while at:
@@ -381,35 +355,13 @@ cdef void _write_backlen(uint8_t* to, uint64_t size, int width) noexcept:
         size >>= 7
 
 
-cdef inline int _width_of_integer(int64_t number) noexcept:
-    """Return the size of an integer element, including its header."""
-    if 0 <= number < 128:
-        return 1
-    if -4096 <= number < 4096:
-        return 2
-    if -32768 <= number < 32768:
-        return 3
-    if -8388608 <= number < 8388608:
-        return 4
-    return 5 if -(<int64_t>1 << 31) <= number < <int64_t>1 << 31 else 9
-
-
-cdef Py_ssize_t _width_of_entry(bytes text) noexcept:
-    cdef Py_ssize_t size = PyBytes_GET_SIZE(text), width
-    cdef int64_t number = 0
-    if _integer(<const uint8_t*>PyBytes_AS_STRING(text), size, &number):
-        return _width_of_integer(number) + 1
-    width = size + (1 if size < 64 else 2 if size < 4096 else 5)
-    return width + _backlen_width(width)
-
-
 cdef uint8_t* _write_entry(uint8_t* to, bytes text) noexcept:
     cdef Py_ssize_t size = PyBytes_GET_SIZE(text)
-    cdef int64_t number = 0
+    cdef long long number = 0
     cdef int head, backlen
     cdef uint32_t size_32
-    if _integer(<const uint8_t*>PyBytes_AS_STRING(text), size, &number):
-        size = _width_of_integer(number)
+    if spells_integer(PyBytes_AS_STRING(text), size, &number):
+        size = integer_element_bytes(number) - 1
         if size == 1:
             to[0] = <uint8_t>number
         elif size == 2:
@@ -432,7 +384,7 @@ cdef uint8_t* _write_entry(uint8_t* to, bytes text) noexcept:
         memcpy(to + 1, &size_32, 4)
     memcpy(to + head, PyBytes_AS_STRING(text), size)
     size += head
-    backlen = _backlen_width(size)
+    backlen = backlen_bytes(size)
     _write_backlen(to + size, size, backlen)
     return to + size + backlen
 
@@ -447,7 +399,7 @@ cdef Py_ssize_t _node_end(
         text = texts[end]
         if end > first and (size + PyBytes_GET_SIZE(text) + ELEMENT_OVERHEAD > bytes_max or end - first >= count_max):
             break
-        size += _width_of_entry(text)
+        size += element_bytes(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
         end += 1
     node_bytes[0] = size
     return end
@@ -522,7 +474,7 @@ cdef int _take_element(_Reader reader, _Element* element) except -1:
     cdef Py_ssize_t start = reader.at
     cdef uint8_t[5] backlen
     _take_content(reader, element)
-    cdef int width = _backlen_width(reader.at - start)
+    cdef int width = backlen_bytes(reader.at - start)
     _write_backlen(backlen, reader.at - start, width)
     if memcmp(reader.take(width), backlen, width):
         raise ValueError("the length after a listpack element does not match its size")

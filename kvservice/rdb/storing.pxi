@@ -71,7 +71,8 @@ cdef class Storing:
     cdef bint _store(self, unsigned slot, object expiry, bytes name, bytes content, bint is_text) except -1:
         """Store a key, or change nothing and return False."""
         cdef Found found
-        cdef int64_t number = 0, expiry_ms
+        cdef long long number = 0
+        cdef int64_t expiry_ms
         if len(name) > self.key_bytes_max or self.values is NO_VALUES:
             return False
         if expiry is not None:
@@ -79,7 +80,7 @@ cdef class Storing:
                 return False
         if is_text:
             value = content
-            if _integer(<const uint8_t*>PyBytes_AS_STRING(content), len(content), &number):
+            if spells_integer(PyBytes_AS_STRING(content), len(content), &number):
                 value = number
         else:
             try:

@@ -22,7 +22,7 @@ cdef class _NodeReader:
         if element.text != NULL:
             raise ValueError("the element is not encoded as an integer")
         self.count += 1
-        self.size += _width_of_integer(element.number) + 1
+        self.size += integer_element_bytes(element.number)
         return element.number
 
     cdef bytes text(self):
@@ -30,7 +30,7 @@ cdef class _NodeReader:
         _take_element(self.reader, &element)
         cdef bytes text = _text_of(&element)
         self.count += 1
-        self.size += _width_of_entry(text)
+        self.size += element_bytes(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
         return text
 
     cdef list counted_texts(self, int texts_per_field):

@@ -22,6 +22,7 @@ from cpython.object cimport PyObject
 from libc.stdint cimport uint32_t, uint64_t
 from libc.stdlib cimport free
 from libc.string cimport memcpy
+from kvservice.protocol.integers cimport spells_integer
 from kvservice.keyspace.database_compiled cimport (
     Found,
     commit,
@@ -38,7 +39,6 @@ from kvservice.keyspace.database_compiled cimport (
     remove,
     remove_expiry,
     slot_at,
-    spells_integer,
     store as store_key,
     string_cost,
 )

@@ -19,22 +19,14 @@ from libc.math cimport signbit
 from libc.stdint cimport uint8_t, uint64_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memcmp, memcpy, memset
+
+from kvservice.observability.monotonic cimport now_ns
+
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.protocol.encoding import decode_commands, encode_resp2, encode_resp3, format_double
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import NULL_ARRAY, OK, MapReply, PairsReply, SetReply
 from kvservice.protocol.reply_size import size_of
-
-cdef extern from *:
-    """
-    #include <time.h>
-    static long long redan_now_ns(void) {
-        struct timespec now;
-        clock_gettime(CLOCK_MONOTONIC, &now);
-        return now.tv_sec * 1000000000LL + now.tv_nsec;
-    }
-    """
-    long long now_ns "redan_now_ns"() noexcept nogil
 
 cdef Py_ssize_t ELEMENTS_MAX = 1024
 """A read whose reply has more elements is left to Python, which encodes the reply in pieces."""

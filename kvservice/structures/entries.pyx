@@ -12,6 +12,9 @@ from cpython.pyport cimport PY_SSIZE_T_MAX
 from libc.stdint cimport int64_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memset
 
+from kvservice.protocol.integers cimport digits_before
+from kvservice.structures.listpack_sizes cimport element_bytes, integer_element_bytes
+
 cdef extern from *:
     """
     #if PY_VERSION_HEX >= 0x030D0000
@@ -53,61 +56,16 @@ cdef object number_of(Id entry):
     return redan_number_at(<const unsigned char *>&entry)
 
 
-cdef inline Py_ssize_t number_bytes(int64_t number) noexcept nogil:
-    cdef uint64_t size
-    if 0 <= number < 128:
-        return 2
-    size = <uint64_t>(number if number >= 0 else ~number)
-    if size < 1 << 12:
-        return 3
-    if size < 1 << 15:
-        return 4
-    if size < 1 << 23:
-        return 5
-    return 6 if size < <uint64_t>1 << 31 else 10
-
-
-cdef bint spelled(const char *text, Py_ssize_t size, int64_t *number) noexcept nogil:
-    """Parse a canonical 64-bit integer into ``number``; return whether the text is one."""
-    cdef bint is_negative = text[0] == c"-"
-    cdef Py_ssize_t at = 1 if is_negative else 0
-    cdef uint64_t found = 0, digit
-    cdef uint64_t highest = (<uint64_t>1 << 63) - (0 if is_negative else 1)
-    if at == size or (text[at] == c"0" and size > 1):
-        return False
-    while at < size:
-        if not c"0" <= text[at] <= c"9":
-            return False
-        digit = <uint64_t>(text[at] - c"0")
-        if found > (highest - digit) // 10:
-            return False
-        found = found * 10 + digit
-        at += 1
-    number[0] = <int64_t>(0 - found if is_negative else found)
-    return True
-
-
 cdef Py_ssize_t text_bytes(object text) except -1:
-    cdef Py_ssize_t size = PyBytes_GET_SIZE(text)
-    cdef int64_t number = 0
-    if 0 < size <= 20 and spelled(PyBytes_AS_STRING(text), size, &number):
-        return number_bytes(number)
-    size += 1 if size < 1 << 6 else 2 if size < 1 << 12 else 5
-    if size < 1 << 7:
-        return size + 1
-    if size < (1 << 14) - 1:
-        return size + 2
-    if size < (1 << 21) - 1:
-        return size + 3
-    return size + (4 if size < (1 << 28) - 1 else 5)
+    return element_bytes(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
 
 
 cdef Py_ssize_t measured(Id first, list fields, Id entry, list texts) except -1:
     cdef Py_ssize_t at, count = len(texts) // 2, total
     cdef bint is_same = count == len(fields)
     cdef object field, other
-    total = 2 + number_bytes(<int64_t>(entry.milliseconds - first.milliseconds))
-    total += number_bytes(<int64_t>(entry.sequence - first.sequence))
+    total = 2 + integer_element_bytes(<int64_t>(entry.milliseconds - first.milliseconds))
+    total += integer_element_bytes(<int64_t>(entry.sequence - first.sequence))
     for at in range(count):
         if not is_same:
             break
@@ -119,7 +77,9 @@ cdef Py_ssize_t measured(Id first, list fields, Id entry, list texts) except -1:
         total += text_bytes(texts[2 * at + 1])
         if not is_same:
             total += text_bytes(texts[2 * at])
-    return total + (number_bytes(count + 3) if is_same else number_bytes(count) + number_bytes(2 * count + 4))
+    if is_same:
+        return total + integer_element_bytes(count + 3)
+    return total + integer_element_bytes(count) + integer_element_bytes(2 * count + 4)
 
 
 def entry_bytes(first_id, list fields, entry_id, texts):
@@ -189,22 +149,12 @@ cdef list texts_at(const unsigned char *place):
     return texts
 
 
-cdef char *put_before(char *end, uint64_t number) noexcept nogil:
-    """Write a decimal number that ends at ``end``; return its start."""
-    while True:
-        end -= 1
-        end[0] = <char>(48 + number % 10)
-        number //= 10
-        if not number:
-            return end
-
-
 cdef bytes shown(Id entry):
     """Return the text of an id."""
     cdef char text[48]
-    cdef char *first = put_before(text + 48, entry.sequence) - 1
+    cdef char *first = digits_before(text + 48, entry.sequence) - 1
     first[0] = c"-"
-    first = put_before(first, entry.milliseconds)
+    first = digits_before(first, entry.milliseconds)
     return PyBytes_FromStringAndSize(first, text + 48 - first)
 
 
@@ -218,10 +168,10 @@ cdef char *put_id_before(char *end, Id entry) noexcept nogil:
         lower = upper % BILLION << 32 | <uint32_t>entry.sequence
         entry.milliseconds //= BILLION
         entry.sequence = upper // BILLION << 32 | lower // BILLION
-        start = put_before(end, lower % BILLION)
+        start = digits_before(end, lower % BILLION)
         end -= 9
         memset(end, c"0", start - end)
-    return put_before(end, entry.sequence)
+    return digits_before(end, entry.sequence)
 
 
 def ids_repr(list ids):

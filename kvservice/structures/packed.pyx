@@ -20,6 +20,8 @@ from libc.math cimport INFINITY
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove
 
+from kvservice.structures.listpack_sizes cimport element_bytes
+
 cdef extern from *:
     """
     static uint32_t crc_table[256];  /* CRC-32C, as google_crc32c has it */
@@ -73,7 +75,6 @@ cdef enum:
     ROW = 512  # a buffer size that fits any row, and a leaf of ROWS members
     LISTPACK_EMPTY = 7  # size of an empty listpack
 
-cdef uint64_t TOO_MUCH = 1 << 63  # the first number above the signed 64-bit range
 cdef uint32_t BASE = 0x9E3779B1, KEY = 0x85EBCA6B  # of digests, which are sums modulo 2**32
 cdef uint32_t BASE_INVERSE = pow(0x9E3779B1, -1, 1 << 32)
 cdef uint64_t SEED = int.from_bytes(os.urandom(8), "little")

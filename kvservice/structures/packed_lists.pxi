@@ -254,24 +254,9 @@ cdef inline bint is_text(const uint8_t *p, bytes text) noexcept:
 
 cdef uint32_t listpack_width(const uint8_t *p) noexcept:
     """Return the size of an element in a listpack, including its header and backlen."""
-    cdef size_t n, i
+    cdef size_t n
     cdef const char *s = start(p, &n)
-    cdef bint minus = n > 1 and s[0] == b"-"
-    cdef uint64_t number = 0, digit
-    if minus < n <= 20 and (s[minus] != b"0" or n == 1):
-        for i in range(minus, n):
-            digit = <uint8_t>s[i] - 48
-            if digit > 9 or number > (TOO_MUCH - digit) / 10:
-                break
-            number = number * 10 + digit
-        else:
-            if minus or number < TOO_MUCH:
-                if not minus and number < 1 << 7:
-                    return 2
-                number -= minus  # -128 has as many bits as 127.
-                return 3 if number < 1 << 12 else 4 if number < 1 << 15 else 5 if number < 1 << 23 else 6 if number < 1 << 31 else 10
-    n += 1 if n < 1 << 6 else 2 if n < 1 << 12 else 5
-    return n + (1 if n < 1 << 7 else 2 if n < (1 << 14) - 1 else 3 if n < (1 << 21) - 1 else 4 if n < (1 << 28) - 1 else 5)
+    return element_bytes(s, n)
 
 cdef uint32_t locate(List t, uint32_t position, uint32_t *offset) noexcept:
     """Return the block that holds a position, and store the element's byte offset in ``offset``."""

@@ -8,7 +8,8 @@ Guarantees: the same replies, streams and accounting as that function.
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from kvservice.commands.base.collections_compiled cimport changeable, thresholds_of
-from kvservice.keyspace.database_compiled cimport changed_in_place, spells_integer
+from kvservice.protocol.integers cimport spells_integer
+from kvservice.keyspace.database_compiled cimport changed_in_place
 from kvservice.structures.entries cimport Id, id_of, measured, number_of, packed, shown
 from libc.stdint cimport uint64_t
 

@@ -11,7 +11,8 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
-from kvservice.keyspace.database_compiled cimport bytes_of, spells_integer
+from kvservice.protocol.integers cimport spells_integer
+from kvservice.keyspace.database_compiled cimport bytes_of
 
 from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.pausing import each

@@ -9,8 +9,8 @@ Guarantees: the same replies, draft and statistics as those methods.
 
 cimport cython
 from kvservice.keyspace.database_compiled cimport Found, has_prefix, look_up, replace_by_copy, slot_at
+from kvservice.observability.monotonic cimport now_ns
 from libc.string cimport memcmp
-from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
 
 from binascii import crc32
 
@@ -53,12 +53,6 @@ cdef tuple NO_IMAGE = (None, None)
 
 cdef enum:
     RECENT_COUNT = 256
-
-
-cdef inline long long now_ns() noexcept:
-    cdef timespec now
-    clock_gettime(CLOCK_MONOTONIC, &now)
-    return now.tv_sec * 1_000_000_000LL + now.tv_nsec
 
 
 cdef int save_key(object save, object journal, object db, bytes key) except -1:

@@ -1,4 +1,4 @@
-# Writes and reads the numbers and length-delimited fields of protobuf, for field numbers below 16.
+"""Writes and reads the numbers and length-delimited fields of protobuf, for field numbers below 16."""
 
 from libc.stdint cimport uint8_t, uint64_t
 
@@ -12,7 +12,15 @@ cdef inline uint8_t* put_varint(uint8_t* at, uint64_t value) noexcept:
     return at + 1
 
 
-cdef uint8_t* put_number(uint8_t* at, int field, uint64_t value) noexcept:
+cdef inline Py_ssize_t varint_bytes(uint64_t value) noexcept:
+    cdef Py_ssize_t size = 1
+    while value > 0x7F:
+        value >>= 7
+        size += 1
+    return size
+
+
+cdef inline uint8_t* put_number(uint8_t* at, int field, uint64_t value) noexcept:
     if not value:
         return at
     at[0] = field << 3
@@ -25,7 +33,7 @@ cdef struct Reader:
     const uint8_t* end
 
 
-cdef uint64_t take_varint(Reader* reader, uint8_t tag, uint64_t most) noexcept:
+cdef inline uint64_t take_varint(Reader* reader, uint8_t tag, uint64_t most) noexcept:
     """Take the tag and the varint after it, if they come next and the value is at most ``most``. Else return 0."""
     cdef const uint8_t* at = reader.at
     cdef uint64_t value = 0
@@ -54,7 +62,7 @@ cdef inline bint take_flag(Reader* reader, int field) noexcept:
     return take_varint(reader, field << 3, 1)
 
 
-cdef bint take_part(Reader* reader, uint8_t tag, Reader* part) noexcept:
+cdef inline bint take_part(Reader* reader, uint8_t tag, Reader* part) noexcept:
     """Take a length-delimited field as ``part``, if it comes next and is whole."""
     cdef Reader rest = reader[0]
     cdef uint64_t length = take_varint(&rest, tag, <uint64_t>-1)
