@@ -25,7 +25,6 @@ from random import Random
 from typing import NamedTuple
 
 from kvservice.cluster.members import Addresses, Members
-from kvservice.cluster.value_limit import ValueLimit
 from kvservice.cluster.voter_memory import VoterMemory
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.key_upkeep import KeyUpkeep
@@ -107,8 +106,6 @@ class Parts:
         self.eviction = MemoryLimit(replica, platform.random, platform.wall_clock_ms)
         voter_memory = VoterMemory(replica, self.members)
         voter_memory.check()
-        value_limit = ValueLimit(node.config, self.machine, replica.status)
-        value_limit.check()
         switches = MasterSwitches(node, pubsub.announce)
         switches.check()
         pubsub.reserved = dict.fromkeys(REDIRECTING_CHANNELS, node.config.sentinel_master_name.encode())
@@ -125,7 +122,6 @@ class Parts:
             deleted_files=own.deleted_files,
             snapshots=own.snapshots,
             eviction=self.eviction.tick,
-            value_limit=value_limit.check,
             system_memory=own.system_memory,
             voter_memory=voter_memory.check,
             lazy_freeing=own.lazy_freeing,

@@ -70,7 +70,7 @@ class Introduction(NamedTuple):
     in_return: bool = False
     """The peer dialed only because this node had greeted it; this node is not in its configuration."""
     read_mode: str = ""
-    """The peer's ``read_mode``; empty from an earlier version."""
+    """The peer's ``read_mode``."""
     election_timeout_ms: int = 0
     cluster_level: int = 0
     """The feature level of the cluster, as far as it knows."""
@@ -79,9 +79,7 @@ class Introduction(NamedTuple):
     cluster_address: str = ""
     cluster_tls_address: str = ""
     databases: int = 0
-    """The peer's ``databases``; 0 from a version below feature level 4."""
-    takes_pieces: bool = False
-    """Whether the peer takes long requests in pieces (replication/send_queue)."""
+    """The peer's ``databases``."""
     feature_level_max: int = 0
     """The peer's ``feature_level_max``."""
     clock_ms: int = 0
@@ -165,7 +163,7 @@ class NodeIdentity:
             cluster_address=self.cluster_address,
             cluster_tls_address=self.cluster_tls_address,
             databases=self.databases,
-            takes_pieces=True,
+            takes_pieces=True,  # 0.6.0 sends long requests whole without it
             feature_level_max=self.feature_level_max,
             clock_ms=max(1, self.wall_clock_ms()),
             generation=generations.own,
@@ -216,7 +214,6 @@ class NodeIdentity:
             greeting.cluster_address,
             greeting.cluster_tls_address,
             greeting.databases,
-            greeting.takes_pieces,
             greeting.feature_level_max,
             clock_ms=greeting.clock_ms,
         )

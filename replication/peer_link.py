@@ -234,7 +234,6 @@ class PeerLink:
 
     async def _carry(self, channel: grpc.aio.Channel, call: RawStream, introduction: Introduction) -> bool:
         """Send on a greeted stream until it ends, whichever side ends it. Return whether `peer_is_up` did."""
-        self._queue.sends_pieces = introduction.takes_pieces
         # Nothing comes back on this stream after the greeting.
         pump = self._pump = pump_of(call, lambda _response: None, self._next_request)
         self.channel, self.is_open, self.problem = channel, True, ""

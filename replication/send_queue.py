@@ -44,8 +44,6 @@ class SendQueue:
     """The sending side."""
 
     def __init__(self, options: PeerOptions) -> None:
-        self.sends_pieces = False
-        """Whether the peer's version takes them."""
         self.messages_sent = self.dropped = 0
         self._options = options
         self._new: deque[tuple[Message, int]] = deque()
@@ -110,7 +108,7 @@ class SendQueue:
             is_large = self._appends[0][1] > self._options.request_bytes_max
             parts = request_parts(self._take_appends()) if is_large else [encode_request(self._take_appends())]
             size = sum(map(len, parts))
-            if size <= self._options.piece_bytes or not self.sends_pieces:
+            if size <= self._options.piece_bytes:
                 return b"".join(parts)
             self._long, self._long_bytes = deque(memoryview(part) for part in parts), size
         return self._next_piece() if self._long else None

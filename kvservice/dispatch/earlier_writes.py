@@ -2,7 +2,7 @@
 
 Such a write is beyond the reach of its node. It may be in the log, or wait at the leader for seconds while writes are
 slowed. So the command that stops the clients is answered only once these writes have their replies. That needs no help
-from the leader, which may run an earlier release.
+from the leader.
 
 Guarantees: every wait ends, after a minute at the latest, and its callback learns whether the writes have ended.
 Leaves to the caller: stopping the clients first, so that they add no writes.

@@ -73,7 +73,7 @@ assert FORWARD_ENTRIES < MISSED_ENTRIES
 
 
 class LagReport(Struct, frozen=True, omit_defaults=True):
-    """What a node tells the others. A node that keeps up sends the defaults, and so does an earlier version."""
+    """What a node tells the others. A node that keeps up sends the defaults."""
 
     lag_ms: int = 0
     backlog_ms: int = 0

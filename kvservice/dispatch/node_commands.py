@@ -38,7 +38,6 @@ from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import LEADER_ONLY, Hold, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
-from replication.feature_level import LEVEL_5
 
 
 class NodeCall:
@@ -122,9 +121,7 @@ class NodeCommands:
         if is_first:
             return False
         if changes_database(session, spec, args):
-            # Below level 5, a leader that holds a client's forwarded calls runs them all in the database of the last.
-            is_kept_apart = replica.machine.level >= LEVEL_5 and not session.has_command_batches
-            return is_kept_apart and session.may_enter(router.lanes.reads)
+            return not session.has_command_batches and session.may_enter(router.lanes.reads)
         return spec.name == "client|reply" or self.is_independent(session, spec, args)
 
     def join_call(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> tuple[CommandSpec, Args]:

@@ -17,7 +17,7 @@ from replication.node import Node
 
 FIRST_SESSION_IDS: Final = range(10**12, 9 * 10**13)
 """Where the session ids of a process may begin. The ids stay below 10^14, because Lua 5.1 and LuaJIT write a number
-with 14 digits. They lie between those of version 0.2.0, which counts from 1, and of 0.3.0, which begins above 2^48."""
+with 14 digits."""
 
 
 class ReplicaStatus:

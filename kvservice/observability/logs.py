@@ -100,10 +100,6 @@ class Event(StrEnum):
         "memory_limit_changed",
         "The cgroup's limit has changed, and the budget with it. The `text` names the shares that need a restart.",
     )
-    VALUE_LIMIT_NOT_CARRIED = (
-        "value_limit_not_carried",
-        "`value_bytes_max` is above 32 MiB, but the cluster refuses larger values until every member is upgraded.",
-    )
     SCRIPT_WRITES_TOO_MUCH = (
         "script_writes_too_much",
         "A script was refused because it wrote more than `script_write_bytes_max`. It had no effect.",

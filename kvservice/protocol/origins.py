@@ -9,7 +9,6 @@ after the header, and their length. A call with scripts is not logged as its own
 encoded replies, or nil if they are long. A call that several clients share has an error in place of each long reply.
 
 Guarantees: no command that a client can send begins like an origin header.
-Leaves to the caller: writing headers only once every member can read them (replication/feature_level).
 """
 
 from __future__ import annotations
@@ -21,8 +20,6 @@ import msgspec
 Places = dict[bytes, list[int | bytes | None]]
 """The header's content: by origin, three elements for each call, as described above."""
 
-ORIGIN_HEADER_LEVEL: Final = 2
-"""The cluster feature level that origin headers require."""
 ANSWER_BYTES_MAX: Final = 1024
 """Longer replies of scripts are not kept in the log."""
 BEGINNING: Final = b"*2\r\n$10\r\nREDAN.SENT\r\n$"

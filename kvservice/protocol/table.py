@@ -22,7 +22,7 @@ from kvservice.errors import RequestError
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.syntax import Argument
 from kvservice.protocol.unsupported_types import unsupported_type
-from replication.feature_level import LEVEL_3, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 
 Args = Sequence[bytes]
 """A command as clients send it: the name at position 0, then its arguments."""
@@ -55,8 +55,6 @@ class SizeOf(Protocol):
 
 MANY_ARGUMENTS: Final = 5_000
 """A command with this many arguments is milliseconds of work, so it leaves the fast path."""
-NEWEST_OPTIONS_LEVEL: Final = LEVEL_3
-"""The highest level that ``find_level`` returns for a public command that takes the fast path."""
 NAME_OF: Final = itemgetter(0)
 QUOTED_BYTES_MAX: Final = 128
 """How many bytes of a command's name, and of its arguments, an error message quotes, as in Redis."""
@@ -372,8 +370,8 @@ class CommandSpec:
 
     @property
     def level_of_any_call(self) -> int:
-        """The feature level from which a public command is allowed with all of its options."""
-        return self.level if self.find_level is None else max(self.level, NEWEST_OPTIONS_LEVEL)
+        """The feature level from which a public command is certain to be allowed with all of its options."""
+        return self.level if self.find_level is None else NEWEST_LEVEL
 
     def may_be_long(self, args: Args) -> bool:
         """Return whether ``begin`` should be tried."""

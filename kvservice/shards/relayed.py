@@ -6,8 +6,8 @@ are translated. A name that is unknown here, because the link has changed or the
 watch has, and EXEC then returns null.
 
 What a blocking command has popped is offered first, and sent only when the caller has accepted. If the link ends before
-that, no client can have got it, so it is put back. From feature level 4 on the offer is in the log, so that it is also
-put back if this node stops or dies.
+that, no client can have got it, so it is put back. The offer is in the log, so that it is also put back if
+this node stops or dies.
 
 Guarantees: a request is answered once. A command is refused with Moved, together with all
 others of its slot in the request, if this node's applied state lacks the slot. Nothing is held here. Replies that

@@ -26,7 +26,6 @@ class LimitedLink:
 
     def __init__(self, clock: VirtualClock, mbit_per_second: int, on_sent: Callable[[list[Any]], None]) -> None:
         self.queue = SendQueue(OPTIONS)
-        self.queue.sends_pieces = True
         self._reader = RequestReader(lambda: clock.now_us / 1_000_000)
         self._clock = clock
         self._mbit_per_second = mbit_per_second

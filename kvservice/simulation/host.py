@@ -28,7 +28,7 @@ from persistence.data_dir import DataDir
 from persistence.errors import Damaged, StorageError
 from replication.core.membership import Configuration
 from replication.core.settings import Settings
-from replication.feature_level import NEWEST_LEVEL, OLDEST_SERVING_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 
 
 class Killed(BaseException):
@@ -190,7 +190,7 @@ class Host(Generic[P]):
         self.incarnation += 1
         # In upgrade runs, the initial members start with an older version and get the current one on restart.
         is_first = self.name in self.world.founders and self.incarnation == 1
-        self.feature_level = max(self.world.first_level, OLDEST_SERVING_LEVEL) if is_first else NEWEST_LEVEL
+        self.feature_level = self.world.first_level if is_first else NEWEST_LEVEL
         self.is_paused = False
         self.read_modes.append(self._next_read_mode())
         self.world.trace("%s starts, incarnation %d, %s", self.name, self.incarnation, self.read_modes[-1])

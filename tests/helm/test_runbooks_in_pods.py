@@ -14,7 +14,7 @@ from tests.harness.waiting import until
 from tests.helm.charts import node_files
 from tests.helm.pods import PASSWORD, PodSet
 from tests.helm.test_recover import restart_all
-from tests.released.releases import BEFORE_NEWEST_LEVEL, LEVELS, level_of
+from tests.released.releases import LATEST, LEVELS, level_of
 from tests.system.test_runbooks import KEYS, damage_entry, fill, keys_of
 
 OPERATIONS = "helm/redan/OPERATIONS.md"
@@ -34,7 +34,7 @@ def test_helm_runbooks_work_for_postponing_upgrade_resetting_password_and_undoin
         pods.scale(1)
         pods.wait_until_ready()
         [pod] = pods.pods
-        assert level_of(pod) == LEVELS[BEFORE_NEWEST_LEVEL]
+        assert level_of(pod) == LEVELS[LATEST]
         (tmp_path / "etc" / "redan.toml").write_text(node_files(*finish)["redan.toml"])
         restart_all(pods)
         assert level_of(pod) == NEWEST_LEVEL

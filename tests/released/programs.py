@@ -21,7 +21,7 @@ import pytest
 
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.process import ROOT, NodeProcess
-from tests.released.releases import LATEST, LEVELS
+from tests.released.releases import LEVELS
 
 CHECKOUTS: Final = ROOT / "build" / "released"
 SOURCES: Final = ("kvservice", "replication", "persistence", "proto", "clients/python", "requirements.lock")
@@ -69,18 +69,6 @@ def code_and_environment(commit: str) -> tuple[Path, dict[str, str | None]]:
     # refuses the variable.
     compiled = "no" if (code / "persistence" / "compiled.py").exists() else None
     return code, {"PYTHONPATH": python_path, "REDAN_COMPILED": compiled}
-
-
-def upgraded_from(level_min: int = 1, in_ci: str = LATEST) -> pytest.MarkDecorator:
-    """Run a live upgrade from each release, as ``commit``: from one in CI, and from the others nightly."""
-    commits = [commit for commit, level in LEVELS.items() if level >= level_min]
-    return pytest.mark.parametrize(
-        "commit",
-        [
-            pytest.param(commit, marks=pytest.mark.slow if commit == in_ci else pytest.mark.nightly)
-            for commit in commits
-        ],
-    )
 
 
 def released_node(commit: str, folder: Path, *options: str) -> NodeProcess:

@@ -21,7 +21,6 @@ from typing import Final, NamedTuple
 
 import redis
 
-from replication.feature_level import NEWEST_LEVEL
 from tests.harness.process import NodeProcess
 from tests.harness.sizes import nightly
 
@@ -39,8 +38,6 @@ LEVELS: Final = {
 }
 """The feature level of each release, oldest first."""
 LATEST: Final = [*LEVELS][-1]
-BEFORE_NEWEST_LEVEL: Final = [commit for commit, level in LEVELS.items() if level < NEWEST_LEVEL][-1]
-"""The latest release whose upgrade raises the feature level."""
 NO_DEADLINE: Final = -1
 DATABASES: Final = 16
 # So many keys that differ are shown.

@@ -11,12 +11,14 @@ import pytest
 
 from kvservice.cli.program import run_command
 from kvservice.cli.settings import EXIT_CLEAN
-from replication.feature_level import NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_SERVING_LEVEL
 from tests.harness.backups import redan, restored
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import NodeProcess
+from tests.harness.sizes import nightly
 from tests.released.answers import check_answers, questions
 from tests.released.releases import (
+    LEVELS,
     NO_DEADLINE,
     Contents,
     Held,
@@ -33,6 +35,7 @@ from tests.released.releases import (
 
 # The members of a cluster know each other by these addresses.
 PEER_PORTS: Final = (17401, 17402, 17403)
+OLDEST: Final = next(iter(LEVELS))
 
 each_archive_of_one = pytest.mark.parametrize("archive", archives(1), ids=label)
 each_archive_of_three = pytest.mark.parametrize("archive", archives(3), ids=label)
@@ -167,3 +170,29 @@ def test_backup_of_older_release_restores_from_first_snapshot_plus_log(archive: 
         shutil.rmtree(snapshot)
     with restored(tmp_path / "backup", tmp_path / "restored") as node:
         check_answers(node, archive, consume=True)
+
+
+@pytest.mark.parametrize(
+    "archive", [path if path.parent.name == OLDEST else nightly(path)[0] for path in archives(3)], ids=label
+)
+@pytest.mark.usefixtures("_own_ports")
+def test_two_of_three_members_serve_data_of_every_release_and_remove_the_dead_one(
+    archive: Path, tmp_path: Path
+) -> None:
+    cluster = unpacked_cluster(archive, tmp_path)
+    held = expected_contents(archive)
+    try:
+        for name in ("n1", "n2"):
+            cluster[name].launch()
+        cluster.wait_until_ready()
+        cluster.until_all_applied()
+        for node in cluster.running():
+            assert level_of(node) == OLDEST_SERVING_LEVEL
+            check_keys(node, archive, held)
+        held = write_more(cluster.leader(), held)
+        cluster.ctl("member", "remove", "n3")
+        cluster.until(lambda: {level_of(node) for node in cluster.running()} == {NEWEST_LEVEL}, "the newest level")
+        for node in cluster.running():
+            check_keys(node, archive, held)
+    finally:
+        cluster.kill_all()

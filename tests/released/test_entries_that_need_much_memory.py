@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-import os
 import resource
+import tracemalloc
 from contextlib import suppress
+from random import Random
 
 import pytest
 import redis
 
+from kvservice.commands.internal.feature_level import raising
+from kvservice.commands.internal.transactions import composed
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_commands
+from kvservice.state_machine.machine import Machine
 from tests.harness.process import NodeProcess
-from tests.released.programs import TODAY, released_node
 
 pytestmark = pytest.mark.slow
 
@@ -19,6 +24,9 @@ MEMORY = 1024 * MB
 BIT = 120_000_000
 DAYS = [("SETBIT", f"day:{number}", BIT, 1) for number in range(100)]
 READS = [("SET", "a", 1), *[("GETRANGE", "big", 1, -1)] * 2000]
+
+
+REPLAY_BYTES_MAX = 100 * MB
 
 
 class LimitedNode:
@@ -33,10 +41,6 @@ class LimitedNode:
         self.node.wait_until_ready()
         return redis.Redis(*self.node.addresses["resp"], socket_timeout=60, retry=None)
 
-    def has_ended(self):
-        os.waitid(os.P_PID, self.node.pid, os.WEXITED | os.WNOWAIT)
-        return not self.node.is_running
-
 
 def send(client, commands, *, is_transaction):
     pipeline = client.pipeline(transaction=is_transaction)
@@ -45,44 +49,30 @@ def send(client, commands, *, is_transaction):
     return pipeline.execute(raise_on_error=False)
 
 
-@pytest.fixture
-def upgraded(tmp_path):
-    """Return a function that crashes an old release with a transaction, then starts the current version on its data."""
-    node = released_node("b11048f", tmp_path, "--maxmemory", "64mb")
-    limited = LimitedNode(node)
-
-    def upgrade_after(commands):
-        client = limited.start()
-        client.set("big", b"x" * 10 * MB)
-        with suppress(redis.ConnectionError):
-            send(client, commands, is_transaction=True)
-        assert limited.has_ended()
-        assert "MemoryError" in node.log_path.read_text()
-        TODAY.is_run_by(node)
-        return limited, limited.start()
-
-    yield upgrade_after
-    node.kill()
+def replayed(commands):
+    """Return a machine that has replayed a transaction of level 2 within a bound on its memory."""
+    machine = Machine(TABLE, 16, Random)
+    words = [[str(word).encode() for word in command] for command in commands]
+    entries = [raising(2), [b"SET", b"big", b"x" * 10 * MB], [b"REDAN.EXEC.GROWING", *composed(b"", (), words)[1:]]]
+    tracemalloc.start()
+    try:
+        for index, command in enumerate(entries, 1):
+            payload = encode_commands([command])
+            machine.begin_entry(index, 1, index, payload)
+            machine.replay(payload)
+            machine.end_entry()
+        assert tracemalloc.get_traced_memory()[1] < REPLAY_BYTES_MAX
+    finally:
+        tracemalloc.stop()
+    return machine
 
 
-@pytest.mark.nightly
-def test_node_replays_old_log_entry_whose_reads_return_gigabytes(upgraded):
-    _limited, client = upgraded(READS)
-    assert (client.get("a"), client.strlen("big")) == (b"1", 10 * MB)
+def test_old_log_entry_whose_reads_return_gigabytes_is_replayed():
+    assert replayed(READS).databases[0].get(b"a") == 1
 
 
-@pytest.mark.nightly
-def test_node_replays_old_log_entry_whose_setbits_add_gigabytes_of_padding(upgraded):
-    limited, client = upgraded(DAYS)
-    assert client.dbsize() == 101
-    with pytest.raises(redis.OutOfMemoryError):
-        client.set("more", 1)
-    assert limited.node.stop() == 0
-    client = limited.start()
-    assert limited.node.wait_for_events("snapshot_loaded")
-    assert [(client.getbit(key, BIT), client.bitcount(key)) for _, key, _, _ in DAYS[::9]] == [(1, 1)] * 12
-    assert client.delete(*(key for _, key, _, _ in DAYS)) == 100
-    assert client.set("more", 1)
+def test_old_log_entry_whose_setbits_add_gigabytes_of_padding_is_replayed():
+    assert replayed(DAYS).databases[0].key_count == len(DAYS) + 1
 
 
 def test_transactions_needing_gigabytes_of_memory_return_errors_and_node_survives(tmp_path):

@@ -17,7 +17,7 @@ from tests.harness.manual import commands, restore_before, section
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.released.programs import TODAY, Program, released_node, released_program
-from tests.released.releases import BEFORE_NEWEST_LEVEL, LEVELS, level_of
+from tests.released.releases import LATEST, LEVELS, level_of
 
 [LEVEL] = map(int, re.findall(r"--feature-level-max (\d+)", section("docs/guides/upgrade.md", "Hold an upgrade")))
 
@@ -39,7 +39,6 @@ def back_up_with(program: Program, target: Path, node: NodeProcess) -> subproces
 
 
 def use_features_of_the_newest_level(node: NodeProcess) -> None:
-    """Leases and request ids are stored with their user at level 5."""
     redan("ctl", "lease", "grant", "600", "--endpoint", endpoint_of(node))
     redan("ctl", "put", "held", "yes", "--endpoint", endpoint_of(node))
 
@@ -47,10 +46,10 @@ def use_features_of_the_newest_level(node: NodeProcess) -> None:
 @pytest.mark.nightly
 @pytest.mark.timeout(300)
 def test_node_can_be_downgraded_while_cluster_version_is_pinned_and_later_only_from_backup(tmp_path):
-    old, target = released_program(BEFORE_NEWEST_LEVEL), tmp_path / "backups"
-    with released_node(BEFORE_NEWEST_LEVEL, tmp_path) as node:
+    old, target = released_program(LATEST), tmp_path / "backups"
+    with released_node(LATEST, tmp_path) as node:
         restart(node, TODAY, is_held=True)
-        assert level_of(node) == LEVEL == LEVELS[BEFORE_NEWEST_LEVEL]
+        assert level_of(node) == LEVEL == LEVELS[LATEST]
         use_features_of_the_newest_level(node)
         back_up(target, node)
         use_features_of_the_newest_level(node)
@@ -90,7 +89,7 @@ def test_pinning_cluster_version_on_one_node_stops_it_from_rising_but_never_lowe
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
 def test_upgrade_with_pinned_cluster_version_can_be_rolled_back_and_redone_under_writes(tmp_path):
-    old = released_program(BEFORE_NEWEST_LEVEL)
+    old = released_program(LATEST)
     with ShardProcesses(tmp_path, 1, 3, program=old) as shards, Writer(cluster := shards[0], pause_s=0.02) as writer:
         for program, is_held in ((TODAY, True), (old, False), (TODAY, True), (TODAY, False)):
             for node in cluster.running():
@@ -107,7 +106,7 @@ def test_upgrade_with_pinned_cluster_version_can_be_rolled_back_and_redone_under
 @pytest.mark.nightly
 @pytest.mark.timeout(600)
 def test_shards_with_pinned_cluster_version_can_move_slots_and_be_downgraded(tmp_path):
-    old, keys = released_program(BEFORE_NEWEST_LEVEL), [f"key:{number}" for number in range(50)]
+    old, keys = released_program(LATEST), [f"key:{number}" for number in range(50)]
     with ShardProcesses(tmp_path, 2, program=old) as cluster:
         home = cluster.nodes()[0]
         for key in keys:

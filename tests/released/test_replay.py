@@ -1,4 +1,7 @@
-"""Entries of an older feature level have the same effect as in its release, so mixed clusters do not diverge."""
+"""Entries of every older feature level have the same effect as in the latest release.
+
+That release was compared with the one before it in the same way, and so on, so old logs replay as they first ran.
+"""
 
 from __future__ import annotations
 
@@ -13,32 +16,33 @@ import pytest
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp3
 from kvservice.state_machine.machine import Machine
-from replication.feature_level import LEVEL_4
+from replication.feature_level import LEVEL_4, NEWEST_LEVEL
 from tests.harness.sizes import nightly
 from tests.kvservice.commands.newer_calls import NEWER
 from tests.kvservice.commands.strategies import ARGUMENTS, POOL_SIZE, stores_for, whole_pool_of
 from tests.kvservice.state_machine.log_entries import Entries, EntriesOfLevel4
 from tests.released.programs import code_and_environment
-from tests.released.releases import LATEST, LEVELS
+from tests.released.releases import HERE, LATEST, LEVELS
 
 START_MS = 1_700_000_000_000
 ENTRIES = 3_000
+FIRST_LEVELS = {
+    name: int(level)
+    for level, *names in map(str.split, (HERE / "first_levels.txt").read_text().splitlines())
+    for name in names
+}
 CALLS = 300
 """The number of calls of each command that has new options."""
 IMPORTS = "from kvservice.state_machine.machine import Machine; from kvservice.node.commands.registry import TABLE"
-OLDER_IMPORTS = {
-    "b11048f": "from kvservice.keyspace.machine import Machine; from kvservice.node_commands.registry import TABLE",
-}
-"""The programs below run in a release, and need its module names."""
+"""The programs below run in the release."""
 REPLAY = """
 import pickle, random, sys
 machine = Machine(TABLE, 16, random.Random)
-request_ids = "once" if hasattr(machine, "once") else "request_ids"
 for index, stamp_ms, payload in pickle.load(sys.stdin.buffer):
     machine.begin_entry(index, 1, stamp_ms, payload)
     machine.replay(payload)
     machine.end_entry()
-    print(machine.digests.value, machine.tables.digest, getattr(machine, request_ids).digest)
+    print(machine.digests.value, machine.tables.digest, machine.request_ids.digest)
 """
 CALL = """
 import pickle, random, sys
@@ -47,16 +51,16 @@ machine = Machine(TABLE, 16, random.Random)
 start_ms, log = pickle.load(sys.stdin.buffer)
 for index, call in enumerate(log, 1):
     machine.begin_entry(index, 1, start_ms + 10 * index, encode_commands([call]))
-    replies = machine.execute(0, [TABLE.row_for(call)], [call])
+    replies = machine.execute(0, [TABLE.spec_for(call)], [call])
     machine.end_entry()
     print(repr(encode_resp3(replies)), machine.digests.value)
 """
 
 
-@pytest.mark.parametrize("commit", [*nightly(*[*LEVELS][1:-1]), LATEST])
+@pytest.mark.parametrize("level", [*nightly(*range(2, LEVELS[LATEST])), LEVELS[LATEST]])
 @pytest.mark.slow
-def test_random_log_gives_same_data_checksum_as_in_earlier_release_after_every_entry(commit):
-    machine, level = Machine(TABLE, 16, Random), LEVELS[commit]
+def test_random_log_gives_same_data_checksum_as_in_earlier_release_after_every_entry(level):
+    machine = Machine(TABLE, 16, Random)
     entries, log, digests = (EntriesOfLevel4 if level >= LEVEL_4 else Entries)(machine, level), [], []
     commands = [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
     for index in range(1, ENTRIES):
@@ -66,21 +70,21 @@ def test_random_log_gives_same_data_checksum_as_in_earlier_release_after_every_e
         machine.end_entry()
         digests.append(f"{machine.digests.value} {machine.tables.digest} {machine.request_ids.digest}")
         commands = [command for command in entries.entry() if is_known_at(level, command)]
-    for entry, ours, theirs in zip(log, digests, printed_by(commit, REPLAY, log), strict=True):
+    for entry, ours, theirs in zip(log, digests, printed_by(LATEST, REPLAY, log), strict=True):
         assert ours == theirs, entry
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("commit", "level"), [("b11048f", 2)])
-def test_new_command_options_behave_as_in_older_release_until_all_nodes_are_upgraded(commit, level):
-    """A node of the release logs any option, and the reply to a call with a request id is part of the state."""
+def test_options_of_level_3_fail_in_a_log_of_level_2_as_they_do_in_the_release():
+    """A node of that level logged any option, and the reply to a call with a request id is part of the state."""
+    level = 2
     rng, log = Random(level), [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
     for name in NEWER:
         for call in rng.sample(whole_pool_of(name)[-POOL_SIZE:], CALLS) if name in ARGUMENTS else ():
             log += [rng.choice(stores_for(name)), call]
     log = [call for call in log if call is log[0] or (is_whole(call) and is_known_at(level, call))]
     called, replayed = Machine(TABLE, 16, Random), Machine(TABLE, 16, Random)
-    for index, (call, theirs) in enumerate(zip(log, printed_by(commit, CALL, (START_MS, log)), strict=True), 1):
+    for index, (call, theirs) in enumerate(zip(log, printed_by(LATEST, CALL, (START_MS, log)), strict=True), 1):
         spec, payload = TABLE.spec_for(call), encode_commands([call])
         for machine in (called, replayed):
             machine.begin_entry(index, 1, START_MS + 10 * index, payload)
@@ -97,10 +101,15 @@ def is_whole(call):
     return spec is not None and spec.is_data and spec.arity_min <= len(call) <= spec.arity_max
 
 
+def first_level_of(name):
+    """Return the level that introduced a command. Declarations do not tell apart the levels that are only replayed."""
+    return FIRST_LEVELS.get(name, NEWEST_LEVEL)
+
+
 def is_known_at(level, command):
     """Return whether a level has the command and the commands that it wraps. Newer options are not filtered out."""
     specs = [TABLE.spec_for(command), *filter(None, map(TABLE.find, command))]
-    return all(spec.level <= level for spec in specs) and not command[0].startswith(b"REDAN.NEEDS.NEWER")
+    return all(first_level_of(spec.name) <= level for spec in specs) and not command[0].startswith(b"REDAN.NEEDS.NEWER")
 
 
 def printed_by(commit, source, given):
@@ -108,7 +117,7 @@ def printed_by(commit, source, given):
     code, variables = code_and_environment(commit)
     environment = {name: value for name, value in {**os.environ, **variables}.items() if value is not None}
     ended = subprocess.run(
-        [sys.executable, "-c", OLDER_IMPORTS.get(commit, IMPORTS) + source],
+        [sys.executable, "-c", IMPORTS + source],
         input=pickle.dumps(given),
         cwd=code,
         env=environment,

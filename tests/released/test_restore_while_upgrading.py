@@ -9,7 +9,7 @@ from tests.kvservice.commands.generic.test_dump import closed
 from tests.kvservice.migration.test_other_formats import RECORDS, TEMPLATES, rdb
 from tests.kvservice.rdb.test_hash_templates import FIELDS, FORMS, body_of
 from tests.released.programs import released_program
-from tests.released.releases import BEFORE_NEWEST_LEVEL, LEVELS, level_of
+from tests.released.releases import LATEST, LEVELS, level_of
 from tests.released.test_upgrade_under_load import check_digests
 
 pytestmark = [pytest.mark.nightly, pytest.mark.timeout(300)]
@@ -20,9 +20,9 @@ RESTORE = ["RESTORE", "h", 0, closed(body_of(FORMS[0], FIELDS, FIELDS.values()),
 def test_hash_of_redis_8_10_is_imported_but_not_restored_beside_an_older_member(tmp_path):
     (tmp_path / "dump.rdb").write_bytes(rdb(TEMPLATES + RECORDS["array"]))
     cluster = ClusterProcesses(tmp_path, 3)
-    released_program(BEFORE_NEWEST_LEVEL).is_run_by(cluster["n1"])
+    released_program(LATEST).is_run_by(cluster["n1"])
     with cluster, cluster["n3"].client() as client:
-        cluster.until(lambda: {*map(level_of, cluster.running())} == {LEVELS[BEFORE_NEWEST_LEVEL]}, "the level")
+        cluster.until(lambda: {*map(level_of, cluster.running())} == {LEVELS[LATEST]}, "the level")
         endpoint = "{}:{}".format(*cluster["n3"].addresses["grpc"])
         for leader in ("n1", "n3"):
             cluster.ctl("transfer", leader, at=cluster["n3"])

@@ -13,8 +13,8 @@ from tests.harness.cluster_processes import ClusterNode, Writer
 from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.waiting import until
-from tests.released.programs import TODAY, released_program, upgraded_from
-from tests.released.releases import having, label, older_nightly, own_ports, unpack
+from tests.released.programs import TODAY, released_program
+from tests.released.releases import LATEST, having, label, older_nightly, own_ports, unpack
 from tests.system.test_shard_copies import ctl, keys_of, restored_cluster
 from tests.system.test_shard_moves import make_leader
 
@@ -68,10 +68,9 @@ def test_sharded_backup_of_earlier_release_restores_each_key_once(archive: Path,
 
 
 @pytest.mark.nightly
-@upgraded_from(level_min=3)
 @pytest.mark.timeout(600)  # Twelve starts.
-def test_rolling_upgrade_of_two_shards_loses_no_write_during_slot_moves(commit: str, tmp_path: Path) -> None:
-    with ShardProcesses(tmp_path, 2, 3, program=released_program(commit)) as cluster:
+def test_rolling_upgrade_of_two_shards_loses_no_write_during_slot_moves(tmp_path: Path) -> None:
+    with ShardProcesses(tmp_path, 2, 3, program=released_program(LATEST)) as cluster:
         with Writer(cluster[0]) as writer:
             for number, shard in cluster.shards.items():
                 for node in shard.nodes.values():

@@ -1,7 +1,4 @@
-"""A cluster is upgraded node by node while clients update indexed documents as fast as it takes them.
-
-A member of 0.4.0 reports no lag, so flow control must neither wait for its report nor stop the writes.
-"""
+"""A cluster is upgraded node by node while clients update indexed documents as fast as it takes them."""
 
 from __future__ import annotations
 
@@ -20,6 +17,7 @@ from redis.retry import Retry
 from tests.harness.cluster_processes import REDIS_ERRORS, ClusterNode, ClusterProcesses
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.released.programs import TODAY, released_program
+from tests.released.releases import LATEST
 from tests.released.test_upgrade_under_load import check_digests, check_log
 
 CLIENTS_PER_NODE = 3
@@ -74,7 +72,7 @@ def test_saturating_document_updates_go_on_at_each_stage_of_an_upgrade_and_none_
 ) -> None:
     cluster, stopping, paused = ClusterProcesses(tmp_path, 3), Event(), Event()
     for node in cluster.nodes.values():
-        released_program("4df262d").is_run_by(node)
+        released_program(LATEST).is_run_by(node)
     updaters = [Updater(node, number) for node in cluster.nodes.values() for number in range(CLIENTS_PER_NODE)]
 
     def wait_for_updates(stage: str) -> None:

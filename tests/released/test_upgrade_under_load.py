@@ -1,7 +1,4 @@
-"""A cluster of a release is upgraded node by node under a job queue and transactions, and its replicas stay equal.
-
-No node is downgraded here, because b11048f diverges when it starts from a snapshot with blocked or watching clients.
-"""
+"""A cluster of a release is upgraded node by node under a job queue and transactions, and its replicas stay equal."""
 
 from __future__ import annotations
 
@@ -23,8 +20,8 @@ from tests.harness.oracle import Connection
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.harness.resp2 import encode_command
 from tests.harness.sizes import first_in_ci
-from tests.released.programs import TODAY, released_program, upgraded_from
-from tests.released.releases import LEVELS, level_of
+from tests.released.programs import TODAY, released_program
+from tests.released.releases import LATEST, LEVELS, level_of
 
 # The number of jobs to take, and of transactions to commit, between two steps of the upgrade.
 PROGRESS = 30
@@ -147,13 +144,11 @@ def check_log(node: ClusterNode) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("first", first_in_ci(["leader", "followers"]))
-@upgraded_from(level_min=2)
-def test_rolling_upgrade_neither_loses_nor_repeats_queued_jobs_or_transactions(
-    commit: str, first: str, tmp_path: Path
-) -> None:
+@pytest.mark.slow
+def test_rolling_upgrade_neither_loses_nor_repeats_queued_jobs_or_transactions(first: str, tmp_path: Path) -> None:
     cluster = ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes")
     for node in cluster.nodes.values():
-        released_program(commit).is_run_by(node)
+        released_program(LATEST).is_run_by(node)
     with cluster:
         with Load(cluster) as load:
             order = [*cluster.followers(), cluster.leader()]
@@ -161,7 +156,7 @@ def test_rolling_upgrade_neither_loses_nor_repeats_queued_jobs_or_transactions(
                 order.reverse()
             for node, other in zip(order, order[1:] + order[:1], strict=True):
                 load.wait_for_progress()
-                assert {level_of(member) for member in order} == {LEVELS[commit]}
+                assert {level_of(member) for member in order} == {LEVELS[LATEST]}
                 with clients_that_wait_and_watch(cluster, other):
                     assert node.stop() == 0
                     check_log(node)

@@ -1,7 +1,4 @@
-"""A nearly full cluster of 0.4.0 keeps its keys, its index and the order of its results through an upgrade.
-
-0.4.0 has no postings for a TEXT field that nobody has queried, and estimates the memory of rows in another way.
-"""
+"""A nearly full cluster of the latest release keeps its keys, its index and the order of results in an upgrade."""
 
 from __future__ import annotations
 
@@ -20,10 +17,9 @@ from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import TIMEOUT_S
 from tests.harness.waiting import until
 from tests.released.programs import TODAY, Program, released_program
-from tests.released.releases import level_of
+from tests.released.releases import LATEST, level_of
 from tests.released.test_upgrade_under_load import check_log
 
-COMMIT = "4df262d"
 KEYS = 2000
 FREE_SHARE = 0.01
 MEASURING_SECONDS = 15
@@ -43,9 +39,9 @@ QUERIES = [["*"], ["@group:{g3}"], ["-@group:{g3} @number:[10 40]"], ["*", "SORT
 
 @pytest.fixture(scope="module")
 def release() -> Program:
-    """Return 0.4.0 with its compiled modules, without which it counts more memory for the same keys."""
-    program = released_program(COMMIT)
-    return program._replace(code=built_commit(COMMIT), environment={**program.environment, "REDAN_COMPILED": None})
+    """Return the latest release with its compiled modules, without which it counts more memory for the same keys."""
+    program = released_program(LATEST)
+    return program._replace(code=built_commit(LATEST), environment={**program.environment, "REDAN_COMPILED": None})
 
 
 def client_of(node: ClusterNode) -> redis.Redis:
@@ -103,7 +99,7 @@ def test_upgrade_of_a_nearly_full_cluster_evicts_no_key_and_keeps_its_index(
     for node in nodes:
         release.is_run_by(node)
     with cluster:
-        cluster.until(lambda: {level_of(node) for node in nodes} == {6}, "the level of the release")
+        cluster.until(lambda: {level_of(node) for node in nodes} == {release.level}, "the level of the release")
         with client_of(cluster.leader()) as client:
             fill(client, definition, texts)
             cluster.until(lambda: all(map(has_whole_index, nodes)), "the index")

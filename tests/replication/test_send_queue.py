@@ -30,7 +30,6 @@ def append(payload, term=1):
 
 def connected(options):
     queue = SendQueue(options)
-    queue.sends_pieces = True
     return queue, RequestReader(count().__next__)
 
 

@@ -73,7 +73,7 @@ def revives_a_forgotten_watch() -> Iterator[None]:
 @contextmanager
 def evicts_without_looking_again() -> Iterator[None]:
     """An eviction removes its key whatever the entries before it have made of the key."""
-    with edited(MemoryLimit, "_evictions", "machine.level < LEVEL_3", "True"):
+    with edited(MemoryLimit, "_evictions", "[EVICT_IF, key, among, settings_digest]", '[b"UNLINK", key]'):
         yield
 
 

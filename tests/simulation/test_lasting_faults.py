@@ -59,7 +59,7 @@ def test_leader_keeps_leadership_when_disks_of_majority_hang_at_same_time(seed):
 
 BUGS = {
     "long requests are sent whole": (
-        lambda: edited(SendQueue, "next_request", "not self.sends_pieces", "True"),
+        lambda: edited(SendQueue, "next_request", "size <= self._options.piece_bytes", "True"),
         ("low bandwidth",),
         "bounded terms",
     ),

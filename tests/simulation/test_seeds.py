@@ -22,10 +22,10 @@ from kvservice.simulation.report import simulate
 from kvservice.simulation.seeds import conditions_of
 from kvservice.simulation.watchers import KeyWatcher
 from kvservice.simulation.world import World
-from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL, OLDEST_SERVING_LEVEL
 from replication.leased_node import LeasedNode
 from replication.node import Node
-from tests.harness.sizes import first_in_ci, nightly
+from tests.harness.sizes import first_in_ci
 from tests.simulation.planted_bugs import (
     CROWD,
     EVENTS,
@@ -223,11 +223,11 @@ def levels_of(world: World) -> set[int]:
 
 @pytest.mark.slow
 def test_simulator_seeds_cover_every_initial_cluster_version() -> None:
-    assert {World(seed).first_level for seed in SEEDS} == set(range(OLDEST_LEVEL, NEWEST_LEVEL + 1))
+    assert {World(seed).first_level for seed in SEEDS} == set(range(OLDEST_SERVING_LEVEL, NEWEST_LEVEL + 1))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [*nightly(*range(OLDEST_LEVEL, NEWEST_LEVEL - 1)), NEWEST_LEVEL - 1])
+@pytest.mark.parametrize("level", range(OLDEST_SERVING_LEVEL, NEWEST_LEVEL))
 def test_simulated_rolling_upgrade_reaches_newest_cluster_version(level: int) -> None:
     world = World(6, RENEWED._replace(first_level=level))
     assert {host.feature_level for host in world.hosts.values()} == {level}
@@ -237,7 +237,7 @@ def test_simulated_rolling_upgrade_reaches_newest_cluster_version(level: int) ->
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
+@pytest.mark.parametrize("level", range(OLDEST_SERVING_LEVEL, NEWEST_LEVEL))
 def test_simulator_detects_cluster_version_raised_before_all_nodes_are_upgraded(
     level: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

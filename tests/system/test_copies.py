@@ -19,10 +19,10 @@ from tests.harness.cluster_processes import (
     store,
 )
 from tests.released.programs import released_program
+from tests.released.releases import LATEST
 
 pytestmark = pytest.mark.slow
 
-RELEASE = "b11048f"
 EXIT_USAGE = 2
 
 
@@ -67,7 +67,7 @@ def addresses_of(cluster: ClusterProcesses) -> dict[str, str]:
     return {name: node.peer_address for name, node in cluster.nodes.items()}
 
 
-@pytest.mark.parametrize("release", [None, pytest.param(RELEASE, marks=pytest.mark.nightly)], ids=["today", RELEASE])
+@pytest.mark.parametrize("release", [None, pytest.param(LATEST, marks=pytest.mark.nightly)], ids=["today", LATEST])
 def test_nodes_cloned_from_running_cluster_refuse_to_start_and_original_loses_nothing(
     tmp_path: Path, staging: ClusterProcesses, release: str | None
 ) -> None:
@@ -133,26 +133,6 @@ def test_cloned_node_cannot_replace_original_that_is_stopped_or_paused(
         assert "this is an old copy" in refusal_of(cluster, old_copy)
         assert "initial_cluster has new addresses for all members, but" in refusal_of(cluster, with_new_flags)
         assert original.start().client().get("k") == b"v"
-        assert addresses_in_the_log(cluster) == addresses_of(cluster)
-
-
-@pytest.mark.nightly
-def test_members_reject_cloned_node_that_runs_old_release(tmp_path: Path, staging: ClusterProcesses) -> None:
-    cluster = ClusterProcesses(tmp_path, 3)
-    # While one member runs the release, the cluster stays at a feature level that the copy can read.
-    released_program(RELEASE).is_run_by(cluster["n3"])
-    with cluster:
-        copy = elsewhere(staging, cluster["n3"])
-        released_program(RELEASE).is_run_by(copy)
-        copy.launch()
-
-        def is_refused_by(name: str) -> bool:
-            return any(line.get("peer") == name and "another process of n3" in str(line) for line in copy.events())
-
-        cluster.until(lambda: copy.has_said("node_ready") or all(map(is_refused_by, ("n1", "n2"))), "the refusals")
-        assert not copy.has_said("node_ready")
-        assert cluster["n1"].has_said("peer_refused", peer="n3")
-        store(cluster["n3"].client(), "k", "v")
         assert addresses_in_the_log(cluster) == addresses_of(cluster)
 
 

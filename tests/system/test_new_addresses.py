@@ -16,7 +16,6 @@ from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses, free_ports, store
 from tests.harness.grpc_aio import ON_GRPC_AIO
 from tests.harness.names import HostsFile, dropping_packets
-from tests.released.programs import released_program
 
 pytestmark = pytest.mark.root
 
@@ -92,22 +91,6 @@ def test_cluster_serves_after_pod_ips_change_despite_stale_dns_cache(tmp_path: P
         pods.serves_everywhere("one has moved")
     assert pods["n1"].client().get("first") == b"kept"
     assert pods.has_own_addresses()
-
-
-@pytest.mark.nightly
-def test_node_of_old_release_is_reached_after_its_ip_address_changes(pods: Pods) -> None:
-    def launch_release(ip: str) -> None:
-        released_program("b11048f").is_run_by(pods.make("n3", ip))
-        pods["n3"].launch()
-
-    pods.cache({"n1": "127.0.0.11", "n2": "127.0.0.12", "n3": "127.0.0.13"})
-    pods.launch(n1="127.0.0.11", n2="127.0.0.12")
-    launch_release("127.0.0.13")
-    pods.serves_everywhere("founded")
-    pods["n3"].kill()
-    with dropping_packets("127.0.0.13", pods.port):
-        launch_release("127.0.0.23")
-        pods.serves_everywhere("moved")
 
 
 def test_cloned_nodes_in_another_dns_domain_start_only_after_originals_are_gone(tmp_path: Path, pods: Pods) -> None:

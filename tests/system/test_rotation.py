@@ -15,6 +15,7 @@ from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Write
 from tests.harness.grpc_aio import ON_GRPC_AIO
 from tests.harness.process import TIMEOUT_S
 from tests.released.programs import TODAY, released_program
+from tests.released.releases import LATEST
 from tests.security.doors import channel_of
 
 OLD, NEW = "hush-old-password", "hush-new-password"
@@ -137,7 +138,7 @@ def test_node_in_first_step_of_credential_rotation_works_with_old_release(tmp_pa
     cluster = ClusterProcesses(tmp_path, 2)
     for node in cluster.nodes.values():
         configure(node, old)
-        released_program("b11048f").is_run_by(node)
+        released_program(LATEST).is_run_by(node)
     with cluster:
         node = cluster["n1"]
         assert node.stop() == 0

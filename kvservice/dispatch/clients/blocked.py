@@ -67,7 +67,6 @@ from kvservice.state_machine.tables.blocked_clients import (
     Place,
 )
 from kvservice.state_machine.tables.request_ids import may_be_pending
-from replication.feature_level import LEVEL_4, LEVEL_6
 
 LATE_SECONDS: Final = 0.005
 """How often a follower with replies to deliver checks whether it has caught up."""
@@ -175,7 +174,7 @@ class BlockedClients:
         The log keeps its reply, because even a leader may be deposed and skip its own entry. A sole voter cannot be.
         """
         node = self._status.node
-        is_kept = not (node.is_leader and node.is_sole_voter) and self._machine.level >= LEVEL_6
+        is_kept = not (node.is_leader and node.is_sole_voter)
         return self._ids.new_name() + KEPT if is_kept else self._ids.new_name()
 
     def adopt(self, session: Session, wait: Args, snapshots: int) -> tuple[Pending, Session]:
@@ -236,7 +235,7 @@ class BlockedClients:
                 self._end(client.name, b"TIMEOUT")
 
     def _withdraw_later(self) -> None:
-        if not self._is_withdrawal_due and self._machine.level >= LEVEL_6:
+        if not self._is_withdrawal_due:
             self._is_withdrawal_due = True
             self._timers.after(WITHDRAW_SECONDS, self._withdraw)
 
@@ -320,7 +319,7 @@ class BlockedClients:
     def _is_offered(self, client: BlockedClient) -> bool:
         blocking = client.spec.blocking
         takes = blocking is not None and blocking.give_back is not None
-        return takes and client.session.offers_pops and self._machine.level >= LEVEL_4
+        return takes and client.session.offers_pops
 
     def _ask_for(self, client: BlockedClient, command: Args, answered: Callable[[list[Reply]], None]) -> None:
         caller = self._internal.new_session(client.session.db)
@@ -525,7 +524,7 @@ class BlockedClients:
         self._due_keys.check(self._timers.now())
         lives = self._table.lives
         with_replies: dict[bytes, None] = {}
-        if self._machine.tables.level >= LEVEL_6 and self._status.refusal is None:
+        if self._status.refusal is None:
             self._confirmations.send_if_due()
             with_replies = {given.wait.life: None for given in self._table.kept}
         for incarnation, index in self._dead_nodes.among([*lives | with_replies]):
@@ -546,7 +545,7 @@ class BlockedClients:
     def take_undelivered(self) -> Args | None:
         """After ``end_all``, deliver no more replies. Return the command that puts back the elements of the rest."""
         names = [*self._clients, *sorted(self.undelivered.withdrawing), *self._left_while_stopping]
-        if not names or self._machine.level < LEVEL_6:
+        if not names:
             return None
         self._clients.clear()
         return [UNWAIT_LEFT, *names]

@@ -2,7 +2,7 @@
 
 Guarantees: a reply is never confirmed while its data may still have to be put back. No command is sent while the log
 keeps no reply for this node.
-Leaves to the caller: calling ``send_if_due`` about ten times a second, between entries, from feature level 6 on.
+Leaves to the caller: calling ``send_if_due`` about ten times a second, between entries.
 """
 
 from __future__ import annotations

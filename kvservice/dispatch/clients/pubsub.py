@@ -182,7 +182,7 @@ class PubSub:
             if len(slots) > 1 or not self._shards.owns(slots.pop()):
                 return False
         count = len(args) - 1 or len(session.subscribed_names)
-        return count <= NAMES_MAX and self._machine.level >= self._report_spec.level
+        return count <= NAMES_MAX
 
     def join_call(self, session: Session, spec: CommandSpec, args: Args) -> tuple[CommandSpec, Args]:
         """Begin such a command, and return what stands for it in the session's call."""

@@ -22,7 +22,6 @@ from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.watched_keys import SEPARATOR, WatchTable
-from replication.feature_level import LEVEL_3
 from replication.wiring import unconnected
 
 TIDY_SECONDS: Final = 1.0
@@ -60,7 +59,7 @@ class ClientWatches:
 
     def command(self, session: Session, keys: Args) -> Args:
         """Return the internal command that adds keys to a session's set."""
-        is_more = bool(session.watch) and self._machine.level >= LEVEL_3
+        is_more = bool(session.watch)
         if not session.watch:
             session.watch = self._ids.new_name()
             session.keys_watched = 0
@@ -87,8 +86,7 @@ class ClientWatches:
         if self._is_in_flight or not self._unneeded:
             return
         self._is_in_flight = True
-        # Below feature level 4, a name that comes twice makes the command fail.
-        names, self._unneeded = [*dict.fromkeys(self._unneeded)], []
+        names, self._unneeded = self._unneeded, []
 
         def answered(replies: list[Reply]) -> None:
             self._is_in_flight = False

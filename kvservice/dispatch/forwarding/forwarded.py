@@ -329,7 +329,6 @@ class ForwardedStream:
         self._stopped: set[int] = set()
         """The ids of the stopped sessions without pending calls. More of their calls may be on the way."""
         self._has_ended = False
-        self._takes_pieces = False
         self._outgoing: deque[tuple[int, list[Reply] | memoryview | None, int]] = deque()
         """(call id, replies, work in ns) not yet taken; None = not applied. Replies refer to the keyspace's own values.
 
@@ -362,7 +361,6 @@ class ForwardedStream:
             self.refuse_from_now_on()
         self._term = request.term
         self.origin = request.origin
-        self._takes_pieces = request.takes_pieces
         if not isinstance(request, BatchRequest):
             self._run_calls(request)
         self._batches.received(request, is_refusing=self.is_refusing)
@@ -434,7 +432,7 @@ class ForwardedStream:
             if call_id in self._long_answers:
                 replies = self._next_part(call_id, replies)
             encoded = encode_for_peer(replies, self.peer)
-            if len(encoded) > RESPONSE_BYTES_MAX and len(replies) == 1 and self._takes_pieces:
+            if len(encoded) > RESPONSE_BYTES_MAX and len(replies) == 1:
                 outgoing.appendleft((call_id, memoryview(encoded), 0))
                 continue
             del replies  # before the response makes a third copy

@@ -19,7 +19,7 @@ from kvservice.dispatch.forwarding.pending_call import PendingCall, arrival
 from kvservice.dispatch.runner import Runner
 from kvservice.errors import LeadershipLost
 from kvservice.protocol.encoding import decode_commands
-from kvservice.protocol.origins import ORIGIN_HEADER_LEVEL, end_of_origin_header, places_of
+from kvservice.protocol.origins import end_of_origin_header, places_of
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies
 from replication.core.messages import COMMANDS, Entry
@@ -53,8 +53,6 @@ class SentCalls:
         if entry.term != self._term:
             self._term = entry.term
             forwarder.log_begins(entry.term)
-        if not forwarder.adds_origin_headers:
-            self.look_at_level()
         payload = entry.payload
         batches = forwarder.batches
         is_waiting = entry.kind == COMMANDS and (forwarder.waiting or batches.writes)
@@ -80,11 +78,6 @@ class SentCalls:
         self._runner.end_entry([each.batch for each in placed])
         if answered:
             forwarder.learnt(answered)
-
-    def look_at_level(self) -> None:
-        """Start asking for origin headers once every member can read them."""
-        if self._machine.level >= ORIGIN_HEADER_LEVEL and not self._forwarder.adds_origin_headers:
-            self._forwarder.begin_origin_headers()
 
     def _unanswered(self, places: list[Any]) -> list[Sent]:
         """Return the calls of this node in an entry whose replies are not known, in order. Hot path."""

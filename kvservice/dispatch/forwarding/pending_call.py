@@ -27,14 +27,14 @@ knows within milliseconds, and a stopped one is not worth waiting for."""
 NO_TOUCH: Final = 1
 """Bit of ForwardCall.flags: the call does not count as a use of its keys (CLIENT NO-TOUCH)."""
 SKIPS_SLOW_LOG: Final = 2
-"""Bit of ForwardCall.flags: the call is left out of the slow log. An older leader ignores it."""
+"""Bit of ForwardCall.flags: the call is left out of the slow log."""
 TRACKS_SCRIPTS: Final = 4
-"""Bit of ForwardCall.flags: the leader is to report the keys that the scripts read. An older leader ignores it."""
+"""Bit of ForwardCall.flags: the leader is to report the keys that the scripts read."""
 IS_SHARED: Final = 8
 """Bit of ForwardCall.flags: the commands are from several clients, so the log is to keep each short reply, and an error
-in place of each long one. An older leader keeps them only if they are short together."""
+in place of each long one."""
 IS_ORDERED: Final = 16
-"""Bit of ForwardCall.flags: the session is ordered (protocol/ordering). An older leader ignores it."""
+"""Bit of ForwardCall.flags: the session is ordered (protocol/ordering)."""
 
 
 class Link(Protocol):
@@ -52,11 +52,11 @@ class OldLink:
 
     __slots__ = ("has_ended", "is_marked", "may_reply", "term", "waits_for_log")
 
-    def __init__(self, term: int, is_marked: bool) -> None:
+    def __init__(self, term: int) -> None:
         self.term = term
         """The only term in which the leader may have accepted its calls."""
-        self.is_marked = is_marked
-        """Whether origin headers list its calls."""
+        self.is_marked = True
+        """Whether this node will find its calls in origin headers. False once a snapshot has replaced entries."""
         self.has_ended = False
         self.waits_for_log = True
         """False once this node's log has stopped advancing. Its batches then time out even if the leader stays."""

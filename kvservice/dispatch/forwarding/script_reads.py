@@ -3,9 +3,8 @@
 By then the follower may have applied later entries. So while such a script is forwarded, the follower records the index
 at which each key changes. A key that changed after the state on which the script began is invalidated at once.
 
-Guarantees: no change is missed. If the keys or their changes are not known, as with an older leader or after a
-failover, the client is told to flush its cache. A key that the script wrote before it read it may be invalidated
-needlessly. Memory is bounded.
+Guarantees: no change is missed. If the keys or their changes are not known, as after a failover, the client is
+told to flush its cache. A key that the script wrote before it read it may be invalidated needlessly. Memory is bounded.
 Leaves to the caller: calling ``begin`` before a call is sent, and ``end`` once for each ``begin``.
 """
 

@@ -34,7 +34,6 @@ from kvservice.protocol.session import REMOTE, Hold
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
-from replication.feature_level import LEVEL_4
 
 ROOM_BYTES_MIN: Final = 1024 * 1024
 ROOM_SHARE: Final = 16
@@ -101,12 +100,7 @@ class AdmittedWrites:
     def string_bytes_max(self) -> int:
         """The length to which a command may grow a string. Beyond ``value_bytes_max``, ``refusal`` demands room."""
         config = self._config
-        if (
-            self._status.maxmemory
-            and config.maxmemory
-            and self._machine.level >= LEVEL_4
-            and "value_bytes_max" not in config.model_fields_set
-        ):
+        if self._status.maxmemory and config.maxmemory and "value_bytes_max" not in config.model_fields_set:
             return STRING_BYTES_MAX
         return config.value_bytes_max
 

@@ -22,7 +22,7 @@ from time import perf_counter
 from typing import Final
 
 from kvservice.commands.generic.keys import selected_database
-from kvservice.commands.internal.notifications import EVICT, EVICT_IF
+from kvservice.commands.internal.notifications import EVICT_IF
 from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.commands.internal.txn import TXN, compared_keys
 from kvservice.dispatch.batch import Call
@@ -39,7 +39,6 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Hold, Kind, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
-from replication.feature_level import LEVEL_3
 
 SLICE_VICTIMS: Final = 128
 """Keys evicted at a time, in about 5 ms. Other clients are served between two slices."""
@@ -204,8 +203,6 @@ class MemoryLimit:
         the conditions under which its key was chosen.
         """
         machine = self._replica.machine
-        if machine.level < LEVEL_3:
-            return [[EVICT if machine.notifications.table.is_needed else b"UNLINK", key] for key in keys]
         among = self._replica.config.maxmemory_policy.partition("-")[0].encode()
         settings_digest = b"%d" % machine.tables.of(ClusterSettings).digest
         return [[EVICT_IF, key, among, settings_digest] for key in keys]

@@ -17,7 +17,6 @@ from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.generic.keys import selected_database
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.admission import too_new
-from kvservice.dispatch.entry_sizes import UNTIL_UPGRADED, script_write_bytes_max
 from kvservice.dispatch.leader.growth import StoredSizes, grows_string
 from kvservice.dispatch.scripts.commands_compiled import PlainCalls
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
@@ -33,7 +32,6 @@ from kvservice.settings.config import Config
 from kvservice.settings.size_limits import SMALL_VALUE_BYTES
 from kvservice.state_machine.draft import Draft
 from kvservice.state_machine.slot_check import OF_ALL_KEYS, slot_of_command
-from replication.feature_level import LEVEL_4
 
 UNKNOWN: Final = RequestError("Unknown Redis command called from script")
 WRONG_COUNT: Final = RequestError("Wrong number of args calling Redis command from script")
@@ -136,12 +134,12 @@ class ScriptCommands:
         self._plain_calls = PlainCalls(self, draft)
         self.call: Callable[[list[bytes], int], Reply] = self._plain_calls.call
         """Runs a command that the script calls. Raises NoRoom."""
-        self.begin_batch(draft.level, 0, is_short_of_memory=False)
+        self.begin_batch(0, is_short_of_memory=False)
 
-    def begin_batch(self, level: int, admitted_bytes: int, *, is_short_of_memory: bool) -> None:
+    def begin_batch(self, admitted_bytes: int, *, is_short_of_memory: bool) -> None:
         """Reset the bounds. ``admitted_bytes``: the size of a write at the start that was admitted by itself."""
         config = self._host.config
-        self._written_bytes_max = script_write_bytes_max(config, level) + admitted_bytes
+        self._written_bytes_max = config.script_write_bytes_max + admitted_bytes
         self._short_bytes = config.key_bytes_max if config.key_bytes_max < SMALL_VALUE_BYTES else SMALL_VALUE_BYTES
         self.is_short_of_memory = is_short_of_memory
         self.added_bytes = self._largest_bytes = 0
@@ -222,10 +220,7 @@ class ScriptCommands:
         if spec.name in OF_ALL_KEYS:
             return NotWithShards(f"with shards, {spec.name.upper()} would reach only one of them; send it by itself")
         try:
-            # A write will be logged, and must then pass the check of the log's level too.
-            slot = slot_of_command(spec, args)
-            level = self._draft.context.tables.level
-            if slot in (NO_SLOT, self._slot) and (level >= LEVEL_4 or slot_of_command(spec, args, level) == slot):
+            if slot_of_command(spec, args) in (NO_SLOT, self._slot):
                 return None
         except CrossSlot:
             pass
@@ -240,7 +235,7 @@ class ScriptCommands:
             if sum(map(len, args)) > self._short_bytes:
                 if (longest := max(map(len, spec.keys_of(args)), default=0)) > config.key_bytes_max:
                     return RequestError(f"key is {longest} bytes long, allowed are 0..{config.key_bytes_max}")
-                # Scripts of version 0.2.0 could store values above a low limit.
+                # A low limit applies only to what clients send.
                 allowed = max(config.value_bytes_max, SMALL_VALUE_BYTES)
                 if spec.is_write and (longest := max(map(len, args))) > allowed:
                     text = f"the script writes a value of {longest} bytes, and the limit is {allowed} (value-bytes-max)"
@@ -304,10 +299,10 @@ class ScriptCommands:
             raise NoRoom(self._too_much_written())
 
     def _too_much_written(self) -> TooMuchWritten:
-        config = self._host.config
-        allowed = script_write_bytes_max(config, self._draft.level)
-        cause = "(script-write-bytes-max)" if allowed == config.script_write_bytes_max else UNTIL_UPGRADED
-        return TooMuchWritten(f"the script writes more than {allowed} bytes, the limit {cause}; none of it was applied")
+        allowed = self._host.config.script_write_bytes_max
+        return TooMuchWritten(
+            f"the script writes more than {allowed} bytes, the limit (script-write-bytes-max); none of it was applied"
+        )
 
     def _run_on_node(self, spec: CommandSpec, args: Args) -> Reply:
         context = self._draft.context

@@ -12,7 +12,6 @@ from kvservice.keyspace.value_types import content_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import ErrorReply
-from kvservice.protocol.table import NEWEST_OPTIONS_LEVEL
 from kvservice.state_machine.released_keys import keys_at_level_2
 from kvservice.state_machine.slot_check import OF_ALL_KEYS, slot_of_command
 from replication.feature_level import LEVEL_3
@@ -127,13 +126,6 @@ def test_command_is_deterministic_across_nodes_unless_declared_otherwise(spec) -
         filled(one, writes).context.begin_entry(1)
         assert encode_resp2([one.run(*call)]) == encode_resp2([other.run(*call)]), call
         assert content(one) == content(other), call
-
-
-def test_constant_for_newest_cluster_version_needed_by_any_command_option_is_up_to_date() -> None:
-    levels = {
-        spec.level_for(call) for spec in SPECS if spec.find_level and spec.takes_fast_path for call in calls_of(spec)
-    }
-    assert max(levels) == NEWEST_OPTIONS_LEVEL
 
 
 def test_sort_finds_its_key_arguments_as_older_release_did_in_cluster_with_older_nodes() -> None:

@@ -173,7 +173,7 @@ class Follower(Route):
     """A follower that forwards each call."""
 
     def __init__(self, **options) -> None:
-        self._cluster = cluster = FakeCluster(2, adds_origin_headers=True, **(options or LFU))
+        self._cluster = cluster = FakeCluster(2, **(options or LFU))
         cluster.elect("n1")
         cluster.tell_all()
         super().__init__([*cluster.nodes.values()], cluster.nodes["n2"], cluster.nodes["n1"])

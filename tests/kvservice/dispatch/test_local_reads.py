@@ -11,7 +11,6 @@ from kvservice.dispatch.lag import FORWARD_ENTRIES, FORWARD_MS
 from kvservice.errors import ShuttingDown
 from kvservice.protocol.reply import OK
 from kvservice.protocol.session import CONNECTION, REMOTE, Kind
-from replication.feature_level import LEVEL_6
 from tests.harness.waiting import until
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
 from tests.kvservice.dispatch.lease_holder import Holder
@@ -163,10 +162,6 @@ def test_read_waits_for_round_if_lease_ended_while_process_was_stopped_within_po
         assert reader.taken()
 
 
-def below_level_7(node):
-    node.machine.reported_level = node.machine.tables.feature_level.value = LEVEL_6
-
-
 def with_index_behind(node):
     node.replica.indexing.is_running = node.replica.indexing._is_urgent = True
 
@@ -174,14 +169,13 @@ def with_index_behind(node):
 @pytest.mark.parametrize(
     "change",
     [
-        below_level_7,
         with_index_behind,
         lambda node: setattr(node.driver, "lag_entries", FORWARD_ENTRIES + 1),
         lambda node: setattr(node.replica.lag, "lag_ms", FORWARD_MS),
         lambda node: setattr(node.replica.lag, "is_disk_slow", True),
         lambda node: setattr(node.replica.status, "refusal", ShuttingDown()),
     ],
-    ids=["level 6", "index behind", "entries behind", "time behind", "slow disk", "stopping"],
+    ids=["index behind", "entries behind", "time behind", "slow disk", "stopping"],
 )
 def test_node_gives_up_its_lease_if_writers_would_have_to_wait_for_it(change):
     stepped = HoldingNode(has_front=False)

@@ -15,7 +15,7 @@ from kvservice.protocol.encoding import encode_resp3
 from kvservice.protocol.reply import Encoded, ErrorReply
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.subscriptions import Subscriptions
-from replication.feature_level import LEVEL_4, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.sizes import sized
 from tests.kvservice.commands.declared_keys import SPECS, calls_of
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, link_from, moves
@@ -73,12 +73,11 @@ LEAVES = [leaf for spec in TABLE.specs for leaf in spec.subcommands.values() or 
 class Cluster(FakeCluster):
     """Three nodes led by n1, which count their read rounds."""
 
-    def __init__(self, level: int = NEWEST_LEVEL, *, sends_batches: bool = True) -> None:
-        super().__init__(adds_origin_headers=True, sends_batches=sends_batches)
+    def __init__(self, *, sends_batches: bool = True) -> None:
+        super().__init__(sends_batches=sends_batches)
         self.rounds = 0
         for node in self.nodes.values():
-            node.machine.tables.of(FeatureLevel).raise_to(level)
-            node.machine.reported_level = level
+            node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
             node.replica.runner.wall_clock_ms = lambda: START_MS
             node.machine.on_defect = lambda spec, error: pytest.fail(f"{spec.name}: {error!r}")
             node.replica.runner.read = self._counting(node.replica.runner.read)
@@ -259,11 +258,6 @@ def test_pipelined_dumps_of_large_value_are_not_batched_into_one_log_entry():
     cluster.run("n1", peer, [[b"rpush", b"long", *[b"x"] * (LONG_FROM + 1)], [b"set", b"short", b"x"]])
     assert cluster.run("n1", peer, commands_of("dump short;dump short;dump short")) == 1
     assert cluster.run("n1", peer, commands_of("dump long;dump long;dump long")) == 3
-
-
-def test_pipelined_select_starts_new_log_entry_in_cluster_with_older_nodes():
-    cluster = Cluster(LEVEL_4)
-    assert cluster.run("n2", cluster.client("n2"), commands_of("set k 0;select 1;set k 1;select 2;set k 2")) == 3
 
 
 @pytest.mark.parametrize("seed", range(sized(20, 40)))

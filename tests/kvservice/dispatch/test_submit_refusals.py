@@ -9,8 +9,7 @@ from kvservice.errors import Loading
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Pending
 from kvservice.protocol.table import CommandSpec, flags
-from kvservice.state_machine.machine import Machine
-from replication.feature_level import LEVEL_4, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_SERVING_LEVEL
 from tests.kvservice.fake_node import FakeNode, Peer, resp, texts
 
 
@@ -193,49 +192,31 @@ EXEC_ABORT = (
 )
 
 
-@pytest.mark.parametrize("in_pieces", [False, True])
-def test_transaction_is_aborted_in_cluster_with_nodes_of_oldest_release(
-    monkeypatch: pytest.MonkeyPatch, *, in_pieces: bool
-) -> None:
-    monkeypatch.setattr(Machine, "level", OLDEST_LEVEL)
-    node = FakeNode()
-    peer = node.peer()
-    lines = ["INCR seen", "MULTI", "INCR paid", "GET seen", "CONFIG RESETSTAT", "EXEC", "EXISTS paid"]
-    chunks = [[line] for line in lines] if in_pieces else [lines]
-    replies = [reply for chunk in chunks for reply in node.run(peer, *chunk)]
-    assert texts(replies) == [1, "OK", "QUEUED", "QUEUED", "QUEUED", EXEC_ABORT, 0]
-    assert node.payloads() == [resp("INCR seen")]
-
-
-def test_command_too_large_to_replicate_is_rejected_until_cluster_is_upgraded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_too_large_to_replicate_is_rejected_in_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("entry_sizes", "connections"):
         monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
-    node = FakeNode(key_bytes_max=900)
+    monkeypatch.setattr("kvservice.dispatch.entry_sizes.COMMAND_OVERHEAD_BYTES", -24)
+    node = FakeNode(key_bytes_max=900, value_bytes_max=1024)
     peer = node.peer()
     long, many = "SET k " + "v" * 1000, "DEL" + " key" * 400
     assert texts(node.run(peer, long)) == ["OK"], "one node alone takes it"
-    node.driver.is_sole_voter, node.machine.reported_level = False, LEVEL_4
+    node.driver.is_sole_voter = False
     proposed = node.payloads()
     for line, size in ((long, 1004), (many, 1203), ("MGET" + " key" * 400, 1204)):
         name = line.split()[0].lower()
         answer = f"ERR '{name}' is {size} bytes long, and a cluster takes commands of at most 1000 bytes"
-        assert texts(node.run(peer, line)) == [f"{answer} until every member is upgraded"]
+        assert texts(node.run(peer, line)) == [f"{answer} (value-bytes-max)"]
     assert node.payloads() == proposed
-    node.machine.reported_level = NEWEST_LEVEL
-    assert texts(node.run(peer, long)) == ["OK"]
 
 
 def test_command_unknown_to_older_nodes_is_rejected_and_never_enters_raft_log(monkeypatch: pytest.MonkeyPatch) -> None:
     spec = CommandSpec("newer", lambda _context, _args: OK, 1, flags("write"), level=NEWEST_LEVEL)
     monkeypatch.setitem(TABLE.by_name, b"NEWER", spec)
     node = FakeNode()
-    node.machine.reported_level = OLDEST_LEVEL
+    node.machine.reported_level = OLDEST_SERVING_LEVEL
     peer = node.peer()
     refusal = "ERR 'newer' needs every member of the cluster to run a newer version; upgrade the older members first"
     assert texts(node.run(peer, "NEWER")) == [refusal]
-    node.replica.status.refusal = Loading()
-    assert texts(node.run(peer, "UNWATCH")) == [Loading().line], "the level may rise before the node serves"
-    node.replica.status.refusal = None
     assert texts(node.run(peer, "NEWER", "SET k 1")) == [refusal, "OK"]
     assert node.payloads() == [resp("SET k 1")]
     node.machine.reported_level = NEWEST_LEVEL

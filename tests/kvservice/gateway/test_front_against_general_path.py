@@ -16,7 +16,7 @@ from kvservice.state_machine.spec_table import encode_reply
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.errors import OutcomeUnknown
-from replication.feature_level import NEWEST_LEVEL
+from replication.feature_level import LEVEL_7, NEWEST_LEVEL
 from tests.harness.sizes import sized
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
@@ -123,7 +123,7 @@ def counted(node):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "level"), [*[(seed, NEWEST_LEVEL) for seed in range(sized(2, 5))], (5, 2), (6, 2)])
+@pytest.mark.parametrize(("seed", "level"), [*[(seed, NEWEST_LEVEL) for seed in range(sized(2, 5))], (5, LEVEL_7)])
 def test_front_and_general_path_give_same_log_and_replies_for_random_traffic(make_node, seed, level):
     front, python = make_node(has_front=True, level=level), make_node(has_front=False, level=level)
     for step, (ours, expected) in enumerate(zip(run_story(front, seed), run_story(python, seed), strict=True)):
@@ -181,14 +181,6 @@ def test_compiled_resp_server_handles_transactions_and_blocking_pops_without_pyt
     assert node.ask(client, "BZPOPMIN z 5") == b"*3\r\n$1\r\nz\r\n$1\r\nm\r\n$1\r\n7\r\n"
     assert client.connection.parsed_bytes == before
     assert node.node.machine.databases[db].key_count == 1
-
-
-@pytest.mark.parametrize("level", [2, 3])
-def test_compiled_resp_server_also_handles_commands_in_cluster_with_older_nodes(make_node, level):
-    node = make_node(has_front=True, level=level)
-    client = node.connect()
-    assert node.ask(client, "HSET h f v", "LPUSH q a") == b":1\r\n:1\r\n"
-    assert client.connection.parsed_bytes == 0
 
 
 def test_compiled_resp_server_works_with_slowlog_disabled(make_node):

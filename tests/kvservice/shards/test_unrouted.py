@@ -27,7 +27,6 @@ class Lagging(Cluster):
         self.wire = WireLink(self.follower, self.home, "f")
         self.follower.driver.reads_at_once = False
         self.follower.replica.forwarder.dial = lambda _leader: self.wire
-        self.follower.replica.forwarder.begin_origin_headers = lambda: None
         self.follower.lead("a", 1)
         self.wire.open()
 

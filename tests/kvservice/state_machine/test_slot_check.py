@@ -21,6 +21,7 @@ from kvservice.state_machine.shard_plan import HOME_SLOT
 from kvservice.state_machine.slot_check import slot_of_command, slot_of_range
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
+from tests.kvservice.commands.general_paths import bypass_replayer
 from tests.kvservice.commands.strategies import EVERY_COMMAND, whole_pool_of
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from
 from tests.kvservice.dispatch.test_every_command_in_multi import answer, new_node
@@ -94,7 +95,8 @@ def state_of(machine):
 
 def follower(*, is_compiled):
     machine = Machine(TABLE, 16, Random)
-    machine._replayer = machine._replayer if is_compiled else None
+    if not is_compiled:
+        bypass_replayer(machine)
     machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
     return machine
 
@@ -202,7 +204,7 @@ def test_cross_slot_write_is_rejected_right_after_sharding_is_enabled_in_same_lo
 
 
 def test_set_forwarded_by_follower_returns_moved_even_if_link_to_leader_drops():
-    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    cluster = cluster_led_by_n1()
     leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
     leader.connections.submit(trusted(leader), [PREPARING], None)
     cluster.settle()

@@ -121,29 +121,11 @@ def test_xreadgroup_claim_returns_pending_id_that_was_trimmed_and_added_again(ou
         ("XREAD STREAMS s +", BAD_ID),
     ],
 )
-def test_redis_8_stream_options_are_rejected_in_cluster_with_older_nodes(
-    ours: InProcess, line: str, as_released: bytes
-):
-    args, before = line.encode().split(), stream_in(ours).digest()
-    assert TABLE.spec_for(args).level_for(args) == 3
+def test_redis_8_stream_options_are_rejected_in_logs_of_level_2(ours: InProcess, line: str, as_released: bytes):
+    before = stream_in(ours).digest()
     ours.context.tables.of(FeatureLevel).value = 2
     assert encode_reply(ours.say(line)) == as_released
     assert stream_in(ours).digest() == before
-
-
-@pytest.mark.parametrize(
-    "line",
-    [
-        "XADD ACKED * IDMP KEEPREF",
-        "XADD s MAXLEN 1 1-1 IDMPAUTO p",
-        "XREADGROUP GROUP CLAIM 1 STREAMS + >",
-        "XADD",
-        "XTRIM s",
-    ],
-)
-def test_stream_arguments_that_only_resemble_redis_8_options_are_allowed_with_older_nodes(line: str) -> None:
-    args = line.encode().split()
-    assert TABLE.find(args[0]).level_for(args) == 2
 
 
 @pytest.mark.slow

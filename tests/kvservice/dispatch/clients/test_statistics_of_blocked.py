@@ -61,7 +61,7 @@ def test_slowlog_shows_blocking_command_as_client_sent_it():
     ],
 )
 def test_error_of_blocked_client_is_counted_only_on_its_own_node(command, ending, prefix, blocked_on, ended_on):
-    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    cluster = cluster_led_by_n1()
     cluster.settle()
     blocked, other = cluster.nodes[blocked_on].peer(), cluster.nodes[ended_on].peer()
     steps = [

@@ -104,11 +104,7 @@ class WireLink:
 class FakeCluster:
     """Nodes n1, n2, …"""
 
-    def __init__(
-        self, count: int = 3, *, adds_origin_headers: bool = False, sends_batches: bool = False, **settings: Any
-    ) -> None:
-        self.adds_origin_headers = adds_origin_headers = adds_origin_headers or sends_batches
-        """Whether the log names the calls that followers sent; leaders begin with an empty entry then, as real ones."""
+    def __init__(self, count: int = 3, *, sends_batches: bool = False, **settings: Any) -> None:
         self.nodes = {f"n{number}": FakeNode(**settings) for number in range(1, count + 1)}
         self.links: list[WireLink] = []
         self.log: list[Entry] = []
@@ -130,9 +126,6 @@ class FakeCluster:
                 node.driver.read_at = partial(self._read_at, name)
                 node.driver.confirms_reads_of = lambda _peer, of=node: count <= 3 and of.machine.term == of.driver.term
                 del node.replica.forwarder.batches.linked
-            if not adds_origin_headers:
-                # Members of an earlier version could not read it.
-                node.replica.forwarder.begin_origin_headers = lambda: None  # type: ignore[method-assign]
 
     def _dial(self, name: str, node: FakeNode) -> Callable[[str], Link]:
         def dial(leader: str) -> Link:
@@ -173,8 +166,7 @@ class FakeCluster:
             self.log += [entry for entry, _batch in queued[:surviving]]
         self._displace(name)
         self.tell(name)
-        if self.adds_origin_headers:
-            self.nodes[name].driver.propose(EntryKind.NOOP, b"", None)
+        self.nodes[name].driver.propose(EntryKind.NOOP, b"", None)
 
     def _displace(self, name: str) -> None:
         """Void what a node proposed since another was elected: nobody else has it."""
@@ -209,7 +201,7 @@ class FakeCluster:
         node = self.nodes[name]
         own = self.own[name]
         for entry in self.log[self.applied[name] :][:count]:
-            if entry.term > node.driver.term and self.adds_origin_headers:
+            if entry.term > node.driver.term:
                 self.tell(name)
             if own and own[0][0] is not entry and entry.term > own[0][0].term:
                 self.lose(name)
@@ -285,8 +277,8 @@ class FakeCluster:
                 return
 
 
-def cluster_led_by_n1(*, adds_origin_headers: bool = False, **settings: Any) -> FakeCluster:
-    cluster = FakeCluster(adds_origin_headers=adds_origin_headers, **settings)
+def cluster_led_by_n1(**settings: Any) -> FakeCluster:
+    cluster = FakeCluster(**settings)
     cluster.elect("n1")
     cluster.tell_all()
     for link in cluster.links:

@@ -200,12 +200,6 @@ def test_stalled_follower_forwards_reads_until_it_applies_entries_again(cluster:
     assert (peer.taken(), n2.replica.router.update_batching()) == ([], True)
 
 
-def test_follower_forwards_commands_without_batching_in_cluster_with_older_nodes(cluster: FakeCluster) -> None:
-    cluster.nodes["n2"].machine.reported_level = 2
-    request = request_for(cluster, cluster.nodes["n2"].peer(), "GET k")
-    assert (len(request.calls), len(request.batches)) == (1, 0)
-
-
 def test_leader_updates_lfu_counters_of_keys_in_commands_batched_by_follower() -> None:
     cluster = started(maxmemory_policy="allkeys-lfu", lfu_log_factor=0)
     peer, leader = cluster.nodes["n2"].peer(), cluster.nodes["n1"]

@@ -111,10 +111,10 @@ def text_of(reply: Reply) -> bytes:
 
 
 def converse(
-    seed: int, steps: int, *, adds_origin_headers: bool, sends_batches: bool = False, read_mode: str = "linearizable"
+    seed: int, steps: int, *, sends_batches: bool = False, read_mode: str = "linearizable"
 ) -> tuple[int, int, int]:
     rng = random.Random(seed)
-    cluster = FakeCluster(adds_origin_headers=adds_origin_headers, sends_batches=sends_batches, read_mode=read_mode)
+    cluster = FakeCluster(sends_batches=sends_batches, read_mode=read_mode)
     cluster.elect("n1")
     cluster.tell_all()
     callers = [Caller(node, number) for number, node in enumerate(list(cluster.nodes.values()) * 2)]
@@ -157,15 +157,12 @@ def converse(
     return sum(len(caller.asked) for caller in callers), unknown, refused
 
 
-@pytest.mark.parametrize("adds_origin_headers", [True, False])
 @pytest.mark.parametrize("first_seed", range(0, 400, 50))
-def test_random_forwarded_commands_apply_in_order_and_at_most_once_across_failovers(
-    first_seed: int, *, adds_origin_headers: bool
-) -> None:
+def test_random_forwarded_commands_apply_in_order_and_at_most_once_across_failovers(first_seed: int) -> None:
     asked = unknown = 0
     for seed in range(first_seed, first_seed + 50):
         try:
-            counts = converse(seed, 250, adds_origin_headers=adds_origin_headers)
+            counts = converse(seed, 250)
         except Exception as error:
             raise AssertionError(f"seed {seed}: {error}") from error
         asked += counts[0]
@@ -189,7 +186,7 @@ def appends_in_batches(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_mixed_batched_and_forwarded_commands_apply_in_order_and_at_most_once(first_seed: int, read_mode: str) -> None:
     for seed in range(first_seed, first_seed + 50):
         try:
-            converse(seed, 400, adds_origin_headers=True, sends_batches=True, read_mode=read_mode)
+            converse(seed, 400, sends_batches=True, read_mode=read_mode)
         except Exception as error:
             raise AssertionError(f"seed {seed}: {error}") from error
 
@@ -207,7 +204,7 @@ def test_mixed_batched_and_forwarded_commands_apply_in_order_and_at_most_once(fi
 def test_randomized_test_of_forwarding_to_leader_detects_injected_ordering_bug(bug: tuple[type, str, str, str]) -> None:
     def converse_often() -> None:
         for seed in range(200):
-            converse(seed, 400, adds_origin_headers=True, sends_batches=True)
+            converse(seed, 400, sends_batches=True)
 
     with edited(*bug), pytest.raises(AssertionError):
         converse_often()

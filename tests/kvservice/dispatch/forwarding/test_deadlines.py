@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from kvservice.errors import DeadlinePassed, NoLeader
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, error_of, link_from
 
@@ -55,11 +53,8 @@ def test_already_forwarded_command_still_gets_its_reply_after_deadline() -> None
     assert (first, type(second.cause)) == (1, DeadlinePassed)  # type: ignore[union-attr]
 
 
-@pytest.mark.parametrize("adds_origin_headers", [False, True])
-def test_command_lost_with_old_leader_is_not_resent_after_its_deadline(
-    adds_origin_headers: bool,
-) -> None:
-    cluster = cluster_led_by_n1(adds_origin_headers=adds_origin_headers)
+def test_command_lost_with_old_leader_is_not_resent_after_its_deadline() -> None:
+    cluster = cluster_led_by_n1()
     follower = cluster.nodes["n2"]
     peer = follower.peer()
     follower.send(peer, "SET k 1")

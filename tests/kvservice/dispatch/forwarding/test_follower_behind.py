@@ -6,10 +6,9 @@ from kvservice.commands.internal.blocked_clients import UNWAIT_NODE
 from kvservice.dispatch.clients.blocked import WITHDRAW_SECONDS
 from kvservice.dispatch.clients.confirmations import INTERVAL_SECONDS
 from kvservice.node.commands.registry import TABLE
-from kvservice.state_machine.tables import blocked_clients
 from kvservice.state_machine.tables.blocked_clients import GIVEN_MAX, GIVEN_MS, BlockedClientTable
 from kvservice.state_machine.tables.registry import FeatureLevel
-from replication.feature_level import LEVEL_5, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
 from tests.kvservice.dispatch.forwarding.test_outdated_node_state import install_snapshot, run
 
@@ -30,7 +29,7 @@ class Scene:
     """Three nodes, of which n2 applies nothing from ``stand_still`` to ``catch_up``."""
 
     def __init__(self, level=NEWEST_LEVEL, *, sends_batches=True):
-        self.cluster = cluster = cluster_led_by_n1(adds_origin_headers=True, sends_batches=sends_batches)
+        self.cluster = cluster = cluster_led_by_n1(sends_batches=sends_batches)
         for node in cluster.nodes.values():
             node.machine.reported_level = level
             node.machine.tables.of(FeatureLevel).raise_to(level)
@@ -184,18 +183,6 @@ def test_replies_kept_for_earlier_run_of_node_are_forgotten_after_its_restart():
     scene.follower.replica.ids.begin_incarnation("n2", 99)
     scene.tidy()
     assert (scene.kept(), scene.run("LLEN q")) == (0, [0])
-
-
-def test_cluster_at_level_5_keeps_replies_as_that_release_does(monkeypatch):
-    monkeypatch.setattr(blocked_clients, "GIVEN_MAX", 2)
-    scene = Scene(LEVEL_5)
-    workers = [scene.pop() for _ in range(3)]
-    scene.run("RPUSH q a b c d")
-    scene.pop()
-    scene.tidy()
-    scene.send_away(workers[0])
-    assert scene.kept() == 2
-    assert not any(b"DELIVERED" in entry.payload or b"UNWAIT.LEFT" in entry.payload for entry in scene.cluster.log)
 
 
 @pytest.mark.parametrize("blocks", [True, False], ids=["blocked", "popped at once"])

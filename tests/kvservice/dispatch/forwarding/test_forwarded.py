@@ -140,6 +140,7 @@ def test_read_on_deposed_leader_is_forwarded_to_new_leader() -> None:
 
 def test_stopped_node_fails_pending_write_and_new_read_with_clusterdown() -> None:
     cluster = cluster_led_by_n1()
+    cluster.settle()
     n1 = cluster.nodes["n1"]
     writer, reader, late = n1.peer(), n1.peer(), n1.peer()
     n1.send(writer, "SET k 1")

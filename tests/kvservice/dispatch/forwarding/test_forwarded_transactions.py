@@ -76,6 +76,8 @@ def test_forwarded_exec_returns_single_unknown_error_when_leader_connection_is_l
     link = link_from(cluster, "n2")
     link.carry()
     link.cut()
+    # The log does not show the outcome in time.
+    cluster.pass_time(2.0)
     cluster.settle()
     replies = texts(peer.taken())
     assert replies[:3] == ["OK", "QUEUED", "QUEUED"]
@@ -84,7 +86,7 @@ def test_forwarded_exec_returns_single_unknown_error_when_leader_connection_is_l
 
 @pytest.mark.parametrize("read", ["DBSIZE", "OBJECT IDLETIME c"])
 def test_retried_transaction_reading_node_specific_state_returns_its_first_reply_on_every_node(read: str) -> None:
-    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    cluster = cluster_led_by_n1()
     for node in cluster.nodes.values():
         node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
     leader = cluster.nodes["n1"]

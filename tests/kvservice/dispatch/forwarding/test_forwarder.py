@@ -201,6 +201,7 @@ def test_follower_closes_connection_to_leader_on_malformed_reply_to_forwarded_co
         answer = raft_pb2.ForwardReply(call_id=call_id, replies=damage)
         n2.replica.forwarder.received(link, raft_pb2.ForwardResponse(replies=[answer]))
         assert link.is_closed
+        cluster.pass_time(2.0)
         assert error_of(writer) is LeadershipLost
         cluster.pass_time()
         cluster.links[-1].open()

@@ -51,12 +51,13 @@ def test_follower_does_not_resend_forwarded_write_that_may_have_run() -> None:
     link.arrive()
     cluster.turn()
     link.cut()
+    cluster.pass_time(2.0)
     assert error_of(peer) is LeadershipLost
     cluster.settle()
     cluster.pass_time(10)
     cluster.settle()
     assert cluster.nodes["n1"].machine.databases[0].get(b"k") == b"x"
-    assert [entry.payload for entry in cluster.log if entry.payload] == [resp("APPEND k x")]
+    assert sum(entry.payload.count(resp("APPEND k x")) for entry in cluster.log) == 1
 
 
 def test_unsent_forwarded_command_is_sent_on_next_connection() -> None:
@@ -129,6 +130,7 @@ def test_follower_that_has_applied_nothing_returns_current_data() -> None:
 def test_write_committed_by_next_leader_returns_its_normal_reply() -> None:
     """The leader that proposed the write lost its leadership before the commit, and the next leader has the entry."""
     cluster = cluster_led_by_n1()
+    cluster.settle()
     n1, n2 = cluster.nodes["n1"], cluster.nodes["n2"]
     local, remote = n1.peer(), n2.peer()
     n1.send(local, "INCR a")
@@ -140,7 +142,7 @@ def test_write_committed_by_next_leader_returns_its_normal_reply() -> None:
     cluster.settle()
     assert local.taken() == [1]
     assert remote.taken() == [1]
-    assert len(cluster.log) == 1
+    assert len([entry for entry in cluster.log if entry.payload]) == 1
 
 
 def test_write_discarded_in_failover_is_retried_on_next_leader_without_error() -> None:
@@ -172,7 +174,7 @@ def test_after_leadership_loss_write_is_reported_as_possibly_applied_and_read_is
     assert reader.taken() == []
     cluster.settle()
     assert reader.taken() == [None]
-    assert cluster.log == []
+    assert not any(entry.payload for entry in cluster.log)
 
 
 # -- commands that are not forwarded -----------------------------------------------------------------------------------
@@ -273,7 +275,7 @@ def test_only_leader_proposes_log_entries_that_advance_cluster_clock() -> None:
         node.replica.router.move_time()
     assert [len(node.soon) for node in cluster.nodes.values()] == [1, 0, 0]
     cluster.turn()
-    assert [len(node.driver.log) for node in cluster.nodes.values()] == [1, 0, 0]
+    assert [len(node.driver.log) for node in cluster.nodes.values()] == [2, 0, 0], "the first begins the term"
     peer = cluster.nodes["n2"].peer()
     cluster.nodes["n2"].send(peer, "SET k v PX 500", "SET j w")
     cluster.settle()

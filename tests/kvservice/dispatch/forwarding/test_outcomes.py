@@ -11,7 +11,6 @@ from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.reply import OK, ErrorReply
 from replication.core.membership import Configuration
 from replication.core.messages import InstallSnapshot
-from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.kvservice.dispatch.forwarding.fake_cluster import (
     FakeCluster,
     WireLink,
@@ -26,7 +25,7 @@ from tests.kvservice.fake_node import Peer, resp, texts
 
 @pytest.fixture
 def cluster() -> FakeCluster:
-    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    cluster = cluster_led_by_n1()
     cluster.settle()
     return cluster
 
@@ -132,7 +131,7 @@ def test_forwarded_script_whose_reply_is_too_large_for_log_returns_unknown_error
 
 
 def test_forwarded_pipeline_partly_rejected_by_leader_returns_unknown_error_after_failover() -> None:
-    cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=1024)
+    cluster = cluster_led_by_n1(key_bytes_max=512, value_bytes_max=1024)
     cluster.settle()
     peer = cluster.nodes["n2"].peer()
     sent_and_cut(cluster, peer, "INCR k; SETRANGE k 2000 x", "INCR k")
@@ -171,23 +170,13 @@ def test_leader_does_not_propose_queued_forwarded_write_in_later_term(cluster: F
     assert resp("INCR k") not in b"".join(n1.payloads())
 
 
-def test_log_entries_do_not_name_forwarding_node_in_cluster_with_older_nodes() -> None:
-    cluster = FakeCluster(adds_origin_headers=True)
-    for node in cluster.nodes.values():
-        node.machine.reported_level = OLDEST_LEVEL
-    cluster.elect("n1")
-    cluster.tell_all()
-    cluster.settle()
+def test_log_entry_names_the_forwarding_node_in_its_header() -> None:
+    cluster = cluster_led_by_n1()
     peer = cluster.nodes["n2"].peer()
-    for level in (OLDEST_LEVEL, NEWEST_LEVEL):
-        for node in cluster.nodes.values():
-            node.machine.reported_level = level
-        for _ in range(2):
-            cluster.nodes["n2"].send(peer, "SET k v")
-            cluster.settle()
-    assert peer.taken() == [OK] * 4
+    cluster.nodes["n2"].send(peer, "SET k v")
+    cluster.settle()
+    assert peer.taken() == [OK]
     payloads = [entry.payload for entry in cluster.log if entry.payload]
-    assert payloads[:2] == [resp("SET k v")] * 2
     assert end_of_origin_header(payloads[-1]) > 0
     assert payloads[-1].startswith(origins.BEGINNING)
     assert payloads[-1].endswith(resp("SET k v"))
@@ -280,7 +269,7 @@ REFUSED_IN_PART = [COUNT, [b"SETRANGE", b"text", b"5000", b"x"]]
 def test_reply_that_follower_cannot_derive_from_log_comes_from_old_leader_after_leader_change(
     commands, is_committed_by_old_leader: bool, next_leader: str
 ) -> None:
-    cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=4096)
+    cluster = cluster_led_by_n1(key_bytes_max=512, value_bytes_max=4096)
     cluster.settle()
     peer = cluster.nodes["n2"].peer()
     if is_committed_by_old_leader:
@@ -320,7 +309,7 @@ def test_follower_waits_only_briefly_for_reply_from_silent_old_leader(cluster: F
 
 @pytest.mark.parametrize("slices_before_replies", range(5))
 def test_replies_of_the_leader_that_arrive_while_their_entry_is_paused_are_kept(slices_before_replies: int) -> None:
-    cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=1024)
+    cluster = cluster_led_by_n1(key_bytes_max=512, value_bytes_max=1024)
     cluster.settle()
     n2, link = cluster.nodes["n2"], link_from(cluster, "n2")
     peer, not_in_the_log = n2.peer(), ("INCR k", "SETRANGE k 2000 x")

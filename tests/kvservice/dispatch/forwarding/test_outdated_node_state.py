@@ -15,7 +15,7 @@ from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
 @pytest.fixture
 def cluster():
-    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    cluster = cluster_led_by_n1()
     cluster.settle()
     return cluster
 

@@ -28,7 +28,7 @@ def test_commands_forwarded_in_old_term_are_returned_and_resent_in_order() -> No
     cluster.elect("n1")
     link.carry()
     assert peer.taken() == []
-    assert cluster.nodes["n1"].driver.log == []
+    assert not any(entry.payload for entry in cluster.nodes["n1"].driver.log)
     assert n2.replica.forwarder.calls_returned == 2
     cluster.tell_all()
     cluster.settle()
@@ -46,7 +46,7 @@ def test_leader_that_stepped_down_returns_forwarded_commands_without_running_the
     n1.lead(None, 1)
     link.carry()
     n1.turn()
-    assert n1.driver.log == []
+    assert not any(entry.payload for entry in n1.driver.log)
     assert n1.replica.forwarder.calls_pending == 0
     assert n2.replica.forwarder.calls_returned == 2
     cluster.elect("n3")
@@ -71,7 +71,7 @@ def test_leader_that_rejects_a_forwarded_request_rejects_all_later_ones_on_that_
     n1.replica.status.refusal = None
     link.arrive()
     n1.turn()
-    assert n1.driver.log == []
+    assert not any(entry.payload for entry in n1.driver.log)
     cluster.settle()
     assert peer.taken() == [1, 2]
 
@@ -134,7 +134,7 @@ def test_when_old_leader_is_silent_forwarded_writes_return_unknown_error_and_rea
     assert reader.taken() == [None], "reads do not wait for the old leader"
     assert writer.taken() == []
     n2.send(writer, "GET k")
-    cluster.pass_time(0.4)
+    cluster.pass_time(2.0)
     n2.turn()
     assert error_of(writer) is LeadershipLost
     cluster.settle()
@@ -175,6 +175,7 @@ def test_forwarded_write_times_out_as_possibly_applied_while_no_leader_is_known(
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_read_pipelined_with_timed_out_write_fails_without_waiting_again(name: str) -> None:
     cluster = cluster_led_by_n1()
+    cluster.settle()
     node = cluster.nodes[name]
     peer = node.peer()
     node.send(peer, "INCR k", "GET j")
@@ -240,7 +241,9 @@ def test_stalled_leader_refuses_new_read_of_expired_key_without_appending_an_ent
 
 
 def test_stalled_leader_appends_no_entries_that_only_advance_time() -> None:
-    leader = cluster_led_by_n1().nodes["n1"]
+    cluster = cluster_led_by_n1()
+    cluster.settle()
+    leader = cluster.nodes["n1"]
     for is_stalled in (True, False):
         leader.driver.is_stalled = is_stalled
         leader.replica.router.move_time()
@@ -255,7 +258,8 @@ def test_forwarded_write_is_still_reported_as_possibly_applied_when_its_follower
     n2.send(peer, "INCR k", "GET j")
     link_from(cluster, "n2").carry()
     cluster.elect("n2", surviving=0)
-    cluster.pass_time(0.4)
+    # Its own first entry, which would show the outcome, is not committed in time.
+    cluster.pass_time(2.0)
     cluster.settle()
     [lost, read] = peer.taken()
     assert isinstance(lost, ErrorReply)
@@ -270,6 +274,7 @@ def test_connection_remembers_possibly_applied_write_until_a_later_write_succeed
     link = link_from(cluster, "n2")
     link.carry()
     link.cut()
+    cluster.pass_time(2.0)
     doubts: list[bool] = []
     for line in ("GET k", "SETRANGE x 2000 aaa", "SET k 1"):
         cluster.settle()
@@ -281,6 +286,7 @@ def test_connection_remembers_possibly_applied_write_until_a_later_write_succeed
 
 def test_old_leader_can_still_deliver_reply_of_forwarded_write() -> None:
     cluster = cluster_led_by_n1()
+    cluster.settle()
     n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "INCR k")

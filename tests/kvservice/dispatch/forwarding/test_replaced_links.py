@@ -37,7 +37,6 @@ def stop_waiting_for_log(cluster: FakeCluster) -> None:
 
 
 REASONS = {
-    "origin headers": lambda cluster: cluster.nodes["n2"].replica.forwarder.begin_origin_headers(),
     "refusal": refuse_another_call,
     "missed heartbeats": miss_heartbeats,
 }
@@ -82,7 +81,6 @@ def test_slow_write_on_a_replaced_link_waits_for_its_living_leader(
 @pytest.mark.parametrize("lost", ["link", "leader"])
 def test_write_on_a_replaced_link_times_out_after_a_later_loss(cluster: FakeCluster, line: str, lost: str) -> None:
     peer, link = send_to_leader(cluster, line), link_from(cluster, "n2")
-    REASONS["origin headers"](cluster)
     pass_outcome_timeout(cluster)
     if lost == "link":
         link.cut()

@@ -6,10 +6,8 @@ import pytest
 
 from kvservice.dispatch.forwarding import forwarded
 from kvservice.dispatch.replies_for_peers import ReplyTooLong
-from kvservice.protocol.reply_codec import decode_replies
-from redan.raft.v1 import raft_pb2
-from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from, next_response
-from tests.kvservice.fake_node import resp, texts
+from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from
+from tests.kvservice.fake_node import texts
 
 PIECE_BYTES = 1000
 LONG = b"v" * (10 * PIECE_BYTES)
@@ -94,7 +92,7 @@ def test_read_is_repeated_and_its_pieces_are_freed_when_stream_breaks_within_its
 
 def test_write_answered_from_log_frees_the_pieces_of_its_reply(monkeypatch):
     monkeypatch.setattr(forwarded, "RESPONSE_BYTES_MAX", PIECE_BYTES)
-    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    cluster = cluster_led_by_n1()
     node = cluster.nodes["n2"]
     client, buffers = node.peer(), node.replica.this_node.buffers
     node.send(client, f"SET long {LONG.decode()}")
@@ -111,13 +109,3 @@ def test_write_answered_from_log_frees_the_pieces_of_its_reply(monkeypatch):
     assert (texts(client.taken()), buffers.held_bytes) == (["OK", LONG], 0)
     cluster.settle()
     assert (client.taken(), buffers.held_bytes) == ([], 0)
-
-
-def test_follower_of_earlier_version_gets_long_reply_in_one_message(follower):
-    stream = link_from(follower.cluster, "n3").stream
-    call = raft_pb2.ForwardCall(call_id=1, session_id=1, commands=resp("GET long"))
-    stream.received(raft_pb2.ForwardRequest(term=1, calls=[call]))
-    follower.cluster.turn()
-    follower.cluster.end_rounds()
-    [answer] = next_response(stream).replies
-    assert (answer.continues, decode_replies(answer.replies)) == (False, [LONG])

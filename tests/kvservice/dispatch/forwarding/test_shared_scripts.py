@@ -14,7 +14,7 @@ LONG = [b"EVAL", b"redis.call('INCR', 'k') return string.rep('x', 2000)", b"0"]
 
 @pytest.fixture
 def cluster():
-    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    cluster = cluster_led_by_n1()
     cluster.settle()
     return cluster
 

@@ -141,7 +141,7 @@ def test_writes_that_add_data_are_limited_by_process_memory_when_maxmemory_is_un
 
 @pytest.mark.parametrize("kind", ["setbit", "bitop", "sunionstore"])
 def test_pipeline_through_follower_does_not_overshoot_maxmemory(kind):
-    cluster = cluster_led_by_n1(adds_origin_headers=True, maxmemory=LIMIT)
+    cluster = cluster_led_by_n1(maxmemory=LIMIT)
     peer, lines = cluster.nodes["n2"].peer(), lines_of(kind)
     cluster.nodes["n2"].send(peer, *lines)
     cluster.settle()

@@ -18,7 +18,7 @@ from kvservice.dispatch.leader.expired_fields import (
 from kvservice.keyspace.lazy_free import free_slice
 from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.state_machine.tables.registry import FeatureLevel
-from kvservice.structures import ExpiringHash, Hash
+from kvservice.structures import ExpiringHash
 from replication.errors import NotLeading
 from tests.kvservice.commands.hashes.test_field_expiry import ask, many, new_machine, write
 from tests.kvservice.dispatch.leader.test_expired_keys import hearing
@@ -212,16 +212,6 @@ def test_script_does_not_see_expired_hash_field_and_its_expiry_is_counted_once(n
     assert run(node, f"EVAL {script} 1 h") == [[0, 5, [1]]]
     assert node.machine.context.expired_fields == 1
     assert node.machine.databases[0].expiring_hashes.items() == [(b"h", START_MS + 39)]
-
-
-def test_commands_for_hash_field_expiry_are_rejected_in_cluster_with_older_nodes():
-    node = FakeNode()
-    node.machine.reported_level = 2
-    run(node, "HSET h a 1")
-    for line in ("HEXPIRE h 1 FIELDS 1 a", "EVAL return(redis.call('HSETEX','h','EX',1,'FIELDS',1,'a',1)) 1 h"):
-        assert "newer version" in run(node, line)[0]
-    assert type(node.machine.databases[0].get(b"h")) is Hash
-    assert "subexpiry" not in info(node)
 
 
 @pytest.mark.slow

@@ -69,7 +69,7 @@ FORMS = {
 @pytest.mark.parametrize("kind", BODIES)
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_payload_that_expands_beyond_the_memory_of_a_node_is_refused(form, kind, name):
-    cluster = cluster_led_by_n1(adds_origin_headers=True, **SMALL_NODE)
+    cluster = cluster_led_by_n1(**SMALL_NODE)
     for node in cluster.nodes.values():
         node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
     peer = cluster.nodes[name].peer()
@@ -174,7 +174,7 @@ def long_stream() -> Stream:
 @pytest.mark.parametrize("name", ["n1", "n2"])
 @pytest.mark.parametrize("options", ["", "BLOCK 100", "COUNT 1000000"])
 def test_delivery_of_more_entries_than_fit_is_refused_and_a_smaller_one_is_not(name, options):
-    cluster = cluster_led_by_n1(adds_origin_headers=True, **SMALL_NODE)
+    cluster = cluster_led_by_n1(**SMALL_NODE)
     for node in cluster.nodes.values():
         node.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         node.machine.databases[0].set(b"s", long_stream().copy())

@@ -7,7 +7,6 @@ import pytest
 from kvservice.dispatch.scripts.commands import TooMuchWritten
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.state_machine.tables.libraries import Libraries
-from replication.feature_level import LEVEL_4, LEVEL_5
 from tests.kvservice.fake_node import FakeNode, texts
 
 ABOVE_16_MIB = "the script writes more than 16777216 bytes, the limit"
@@ -62,16 +61,6 @@ def test_scripts_too_large_for_one_log_entry_are_split_across_entries():
     large = script("redis.call('SET', 'k', ('x'):rep(7e6)) return redis.call('INCR', 'n')")
     assert together(node, *[large] * 5) == [1, 2, 3, 4, 5]
     assert [len(payload) // 7_000_000 for payload in node.payloads()] == [2, 2, 1]
-
-
-def test_script_may_write_at_most_16_mib_until_all_nodes_are_upgraded():
-    node = FakeNode()
-    large = script("for i = 1, 17 do redis.call('SET', 'k', ('x'):rep(2^20)) end return 1")
-    node.machine.reported_level = LEVEL_4
-    [refusal] = texts(together(node, large))
-    assert refusal.startswith(f"ERR {ABOVE_16_MIB} until every member is upgraded")
-    node.machine.reported_level = LEVEL_5
-    assert together(node, large) == [1]
 
 
 def test_script_writing_oversized_value_is_rolled_back_even_with_pcall():

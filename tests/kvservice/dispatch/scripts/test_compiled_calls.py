@@ -71,7 +71,7 @@ class Node:
         self.machine, self.stats = self.observed.machine, Stats(Config())
         self.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         self.draft = Draft(self.machine, self.machine.new_context())
-        self.exchanger = journal._compiled if is_compiled else None
+        self.exchanger = journal.exchange_keys if is_compiled else journal._exchange_keys
         host = SimpleNamespace(
             config=Config(),
             disk_refusal=None,
@@ -88,9 +88,9 @@ class Node:
     def run(self, stamp_ms, scripts):
         """Run each script in a slice of its own and apply their entry; return all that was seen on the way."""
         draft, commands, seen = self.draft, self.commands, []
-        with patch.object(journal, "_compiled", self.exchanger):
+        with patch.object(journal, "exchange_keys", self.exchanger):
             draft.begin(stamp_ms, follows_watches=False)
-            commands.begin_batch(NEWEST_LEVEL, 0, is_short_of_memory=False)
+            commands.begin_batch(0, is_short_of_memory=False)
             for is_read_only, user, slot, calls in scripts:
                 with draft.open():
                     draft.context.db = self.machine.databases[0]
@@ -187,7 +187,7 @@ def test_compiled_redis_call_rejects_write_as_soon_as_node_is_out_of_memory():
     node = Node(is_compiled=True)
     node.run(START_MS, [script_of("INCR n", "INCR n")])
     node.draft.begin(START_MS, follows_watches=False)
-    node.commands.begin_batch(NEWEST_LEVEL, 0, is_short_of_memory=True)
+    node.commands.begin_batch(0, is_short_of_memory=True)
     node.commands.begin_script(Session(1, "", "", 0.0), Work())
     with node.draft.open():
         assert encode_resp3([node.commands.call(words("INCR n"), 2)]).startswith(b"-OOM")

@@ -229,9 +229,7 @@ def test_sort_of_set_in_script_is_deterministic_across_nodes(node: FakeNode) -> 
     assert replica_of(node).digests.value == node.machine.digests.value
 
 
-@pytest.mark.parametrize("level", [2, 3])
-def test_script_sees_same_redis_version_as_info(node: FakeNode, level: int) -> None:
-    node.machine.reported_level = level
+def test_script_sees_same_redis_version_as_info(node: FakeNode) -> None:
     source = "return redis.call('INFO', 'server'):match('redis_version:([%d.]+)') == redis.REDIS_VERSION"
     assert ask(node, "EVAL", source, "0") == 1
 

@@ -18,7 +18,6 @@ from kvservice.state_machine.tables.watched_keys import WatchTable
 from redan.raft.v1 import raft_pb2
 from replication.core.messages import EntryKind
 from replication.errors import NotLeading, OutcomeUnknown, Overloaded
-from replication.feature_level import OLDEST_LEVEL
 from tests.kvservice.dispatch.forwarding.fake_cluster import next_response
 from tests.kvservice.fake_node import FakeNode, Peer, resp, texts
 
@@ -74,9 +73,6 @@ class HeldEngine:
 
     def check(self, source):
         assert source in BODIES
-
-    def set_level(self, level):
-        """Do nothing: these scripts do not ask for the version."""
 
     def kill(self, error):
         self._error = error
@@ -340,17 +336,6 @@ def test_script_time_limit_excludes_time_of_earlier_scripts() -> None:
     node.lua.wait(3000)
     run_one_entry(node)
     assert peer.taken() == [1, 2]
-
-
-@pytest.mark.parametrize("lines", [["EVAL up 1 n"], ["FCALL f 0"], ["MULTI", "SET n 1", "EXEC"]])
-def test_scripts_and_transactions_are_rejected_in_cluster_with_nodes_of_oldest_release(lines: list[str]) -> None:
-    node = ScriptNode()
-    node.run(node.peer(), *lines)
-    logged = node.payloads()
-    node.machine.reported_level = OLDEST_LEVEL
-    refusals = str(texts(node.run(node.peer(), *lines)))
-    assert "needs every member of the cluster to run a newer version" in refusals
-    assert not [payload for payload in node.payloads()[len(logged) :] if payload != resp("SET n 1")]
 
 
 def test_evalsha_with_unknown_sha_and_eval_with_bad_numkeys_fail_as_in_redis() -> None:

@@ -72,7 +72,7 @@ def test_frequently_used_script_is_only_rarely_written_to_raft_log_again() -> No
     assert b"".join(node.payloads()).count(SOURCE.encode()) == 3
 
 
-def test_oldest_cached_script_is_evicted_even_if_in_use_in_cluster_with_older_nodes() -> None:
+def test_log_of_level_2_evicts_the_oldest_script_even_if_it_is_logged_again() -> None:
     node = node_at(LEVEL_3 - 1)
     keep_again = [b"REDAN.SCRIPT.KEEP", b"passing", SOURCE.encode()]
     run(node, f"EVAL {SOURCE} 0", *others(0, PASSING_MAX - 1), f"EVALSHA {DIGEST} 0")

@@ -47,7 +47,7 @@ class Client:
 
 @pytest.fixture
 def cluster():
-    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    cluster = cluster_led_by_n1()
     cluster.settle()
     assert Client(cluster, "n1").ask("SET u 1", [b"FUNCTION", b"LOAD", LIBRARY]) == [OK, b"l"]
     return cluster

@@ -180,10 +180,9 @@ def test_building_the_long_replies_of_a_transaction_stops_when_its_client_discon
     assert peer.pending == 0
 
 
-@pytest.mark.parametrize("adds_origin_headers", [False, True])
 @pytest.mark.parametrize("write", ["INCR n", "APPEND text a"])
-def test_client_of_a_follower_gets_the_long_replies_of_its_transaction(write, adds_origin_headers):
-    cluster = cluster_led_by_n1(adds_origin_headers=adds_origin_headers)
+def test_client_of_a_follower_gets_the_long_replies_of_its_transaction(write):
+    cluster = cluster_led_by_n1()
     follower = cluster.nodes["n2"]
     peer = follower.peer()
     follower.send(peer, FILL, "MULTI", write, ALL, "DEL list", "EXEC")

@@ -40,7 +40,7 @@ def test_acl_deluser_accepts_thousands_of_unknown_users():
 
 
 def test_concurrent_acl_setuser_calls_for_one_user_all_take_effect():
-    cluster = cluster_led_by_n1(adds_origin_headers=True)
+    cluster = cluster_led_by_n1()
     cluster.settle()
     clients = [(node, node.peer()) for node in cluster.nodes.values() for _ in range(2)]
     for number, (node, peer) in enumerate(clients):

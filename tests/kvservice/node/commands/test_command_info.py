@@ -9,7 +9,7 @@ import pytest
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import CommandSpec, Plane
 from tests.harness.command_tables import MODULE_GROUPS, descriptions_of, fields_of, recordings
-from tests.harness.oracle import RECORDED, REDIS_7_0, REDIS_7_2, Oracle
+from tests.harness.oracle import RECORDED, REDIS_7_0, Oracle
 from tests.harness.resp2 import bulk_of, parts_of
 
 ROWS = {spec.name: spec for spec in TABLE.specs if spec.plane is Plane.DATA and spec.group not in MODULE_GROUPS}
@@ -75,11 +75,6 @@ def test_command_table_has_summary_complexity_and_redis_group_and_version(oracle
     if description.server == REDIS_7_0:
         assert spec.summary.rstrip(".").encode() != bulk_of(theirs[b"summary"]), "the summary is in our own words"
     assert spec.complexity.startswith("O(") or spec.subcommands
-
-
-def test_commands_added_after_redis_7_2_are_marked_as_requiring_upgraded_cluster(oracle: Oracle) -> None:
-    newer = [name for name in ROWS if descriptions_of(name, oracle)[0].server not in (REDIS_7_0, REDIS_7_2)]
-    assert [name for name in newer if ROWS[name].level <= 2] == []
 
 
 @pytest.mark.tools
