@@ -156,5 +156,6 @@ def test_compiled_and_python_rdb_key_scanners_agree_on_corrupted_input(monkeypat
     changed = [records[:at] + bytes((byte,)) + records[at + 1 :] for at in range(len(records)) for byte in range(256)]
     found = list(map(outcome, changed))
     assert any(found)
-    monkeypatch.setattr(rdb_file, "_compiled", None)
+    # The general path reads every record at which the compiled loop stops.
+    monkeypatch.setattr(rdb_file.compiled, "read_keys", lambda _records, at, *_others: at)
     assert list(map(outcome, changed)) == found
