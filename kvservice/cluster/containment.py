@@ -286,7 +286,7 @@ class Containment:
             assert row is not None
             caller = replica.client.new_session(0)
             caller.waiting.append((1, lambda _replies: None))
-            replica.dispatch(caller, [row], [command], perf_counter_ns())
+            replica.dispatcher.dispatch(caller, [row], [command], perf_counter_ns())
         is_overdue = self._checks - self._contained_at >= WAITING_CHECKS
         for session in replica.this_node.clients():
             if (

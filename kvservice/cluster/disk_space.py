@@ -245,7 +245,7 @@ class DiskSpace:
     def update(self) -> None:
         """Decide from the members' last conditions whether writes that add data are refused."""
         self._state.writes_refused_for = self._fitness.full_disks()
-        self._replica.update_limits()
+        self._replica.room.update_limits()
 
 
 def judge(usage: Usage, node: Situation) -> Verdict:

@@ -127,7 +127,8 @@ class StateLoader:
     def attach(self, node: Node, snapshots: SnapshotTaker) -> None:
         """Connect the Raft node that was built from the result of ``open``. Call before the node starts."""
         replica = self._replica
-        self._node = replica.node = node
+        self._node = node
+        replica.attach_node(node)
         self._snapshots = snapshots
         snapshots.loaded(replica.machine.index)
         replica.runner.wall_clock_ms = node.log_time.now_ms

@@ -54,7 +54,7 @@ class ReplicaStatus:
         self.maxmemory = 0
         """The memory limit that this node enforces. 0 if there is none, or if another node is the leader."""
         self.is_room_limited = False
-        """Whether this node must ask ``Replica.refusal_for_room`` before it admits a write that adds data."""
+        """Whether this node must ask ``Room.refusal`` before it admits a write that adds data."""
         self.on_leader_change: list[Callable[[], None]] = []
         """Called when the leader changes, and when this node, as leader, becomes unable or able again to propose.
 

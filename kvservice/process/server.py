@@ -481,9 +481,9 @@ class Server:
         await self.listener.stop()
         if not self._has_failed:
             self.replica.router.flush()
-            self.replica.drain()
+            self.replica.drain.begin()
             await self._finish_pending(deadline_s)
-            if not self._has_failed and self.replica.end_drain():
+            if not self._has_failed and self.replica.drain.end():
                 await self._finish_pending(max(deadline_s, self.loop.time() + PUT_BACK_SECONDS))
             await self.file_watch.check_before_stop()
         if self._disk_failure is not None:

@@ -171,7 +171,7 @@ class FakeNode(LoneParts):
         super().__init__(Config(**settings), self.soon.append, self._call_later, lambda: self.now_s, self.wall_clock_ms)
         self.machine.reported_level = NEWEST_LEVEL
         self.driver = QueueNode()
-        self.replica.node = cast(Node, self.driver)
+        self.replica.attach_node(cast(Node, self.driver))
         self.replica.runner.wall_clock_ms = self.wall_clock_ms
         # As a follower it forwards every call. Batches need a log that is shared with a leader (FakeCluster).
         self.replica.forwarder.batches.linked = lambda _link, _term: None  # type: ignore[method-assign]

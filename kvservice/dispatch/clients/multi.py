@@ -133,7 +133,7 @@ class Transactions:
         size_bytes = len(raw) if raw is not None else sum(map(len, whole))
         if not self._may_use_fast_path(session, shape, size_bytes):
             return False
-        if replica.status.is_room_limited and shape.spec.deny_oom and not replica.reserve(size_bytes):
+        if replica.status.is_room_limited and shape.spec.deny_oom and not replica.room.reserve(size_bytes):
             return False
         replica.stats.ran(replica.table.by_name[b"MULTI"], 1, 0, 0)
         payload = b""
@@ -141,10 +141,12 @@ class Transactions:
             payload = encoded(whole, raw[len(MULTI_RESP) : -len(EXEC_RESP)] if raw is not None else b"")
         if raw is not None and session.fd >= 0 and session.reply_mode == "on":
             # A socket does not count replies, so +OK and all +QUEUED can go as one pre-encoded reply.
-            replica.dispatch(session, [ANSWERED, shape.spec], [shape.answers, whole], arrived_ns, payload)
+            replica.dispatcher.dispatch(session, [ANSWERED, shape.spec], [shape.answers, whole], arrived_ns, payload)
         else:
             specs = [*[ANSWERED] * (len(inside) + 1), shape.spec]
-            replica.dispatch(session, specs, [ANSWER_OK, *[ANSWER_QUEUED] * len(inside), whole], arrived_ns, payload)
+            replica.dispatcher.dispatch(
+                session, specs, [ANSWER_OK, *[ANSWER_QUEUED] * len(inside), whole], arrived_ns, payload
+            )
         return True
 
     def _shape_of(self, words: tuple[bytes | int, ...], inside: list[Args]) -> Shape | None:

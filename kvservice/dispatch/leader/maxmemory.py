@@ -4,7 +4,7 @@ Guarantees: the leader decides before proposing, and evicted keys go through the
 same keys. A write is refused only if nothing can be evicted and no eviction is in flight. The default limit, which
 applies while ``maxmemory`` is not set, evicts nothing under any policy (node/memory_budget).
 Leaves to the caller: calling ``make_room`` before each group of writes that may need memory (dispatch/admitter,
-``Replica.reserve``).
+``Room.reserve``).
 Bounds: writes that are not applied yet are counted by dispatch/leader/admitted_writes. When memory is far above the
 limit, as after CONFIG SET, keys are evicted in slices of SLICE_VICTIMS. A write also evicts a slice, or twice its own
 size if that is more, up to VICTIMS_MAX keys. A node that becomes the leader while it installs a snapshot admits what
@@ -86,9 +86,9 @@ class MemoryLimit:
         """When memory was first seen above the limit; None while it is below."""
         self.refresh()
         self.config_changed(POLICY_FIELDS)
-        replica.make_room = self.make_room
-        replica.note_written = self._note_written
-        replica.evict_and_hold = self._evict_and_hold
+        replica.room.make_room = self.make_room
+        replica.room.note_written = self._note_written
+        replica.room.evict_and_hold = self._evict_and_hold
         replica.this_node.on_config_changed.append(self.config_changed)
 
     def refresh(self) -> None:
@@ -106,7 +106,7 @@ class MemoryLimit:
         is_ample = budget.maxmemory - needed_bytes > AMPLE_ROOM_BYTES
         if is_ample != budget.has_ample_room:
             budget.has_ample_room = is_ample
-            self._replica.update_limits()
+            self._replica.room.update_limits()
 
     def tick(self) -> None:
         """Refresh, and continue evicting even if no write arrives; call ten times a second."""
@@ -182,7 +182,7 @@ class MemoryLimit:
         for database, leaving in by_database.items():
             self._leaving.append(leaving)
             self._session.db = database
-            replica.propose(self._session, self._evictions([key for _database, key in leaving]))
+            replica.dispatcher.propose(self._session, self._evictions([key for _database, key in leaving]))
         return True
 
     def _has_room_beside(self, projected_bytes: int) -> bool:

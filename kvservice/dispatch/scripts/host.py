@@ -100,8 +100,8 @@ class ScriptHost:
 
     def evict_before_batch(self) -> bool:
         """Evict keys if memory is above the limit; return whether writes that add data must be refused."""
-        refusal = self._replica.refusal_for_room()
-        self.disk_refusal = refusal and self._replica.refusal_for_disk()
+        refusal = self._replica.room.refusal()
+        self.disk_refusal = refusal and self._replica.room.refusal_for_disk()
         return refusal is not None
 
     def check_flags(self, work: Work, *, is_short_of_memory: bool) -> None:

@@ -45,7 +45,7 @@ class Member(LoneParts):
         self.raft.leader = "n2"
         storage = SimpleNamespace(bytes_from=lambda index: 0)
         self.node = Node(self.raft, storage, self.replica.runner, wall_clock_ms=int, monotonic_clock_ms=int)
-        self.replica.node = self.node
+        self.replica.attach_node(self.node)
         directory = DataDir.open(Path("/n1"), self.disk, identity=b"n1", make_salt=lambda: b"12345678", lock=False)
         files = RepairFiles(directory, self.disk, no_crash)
         self.containment = Containment(

@@ -25,7 +25,7 @@ def route(request):
     route.prepare([SET])
     route.owner.config.change({"maxmemory": 0})
     route.owner.replica.this_node.disk.writes_refused_for = ("n2", "n3")
-    route.owner.replica.update_limits()
+    route.owner.replica.room.update_limits()
     yield route
     routes.forget_routes()
 
@@ -80,7 +80,7 @@ def test_shard_with_full_disks_reports_no_capacity_for_slots(route) -> None:
 def test_writes_not_yet_on_disk_count_against_free_disk_space() -> None:
     node = FakeNode()
     node.replica.this_node.disk.appended_bytes_max = 25_000
-    node.replica.update_limits()
+    node.replica.room.update_limits()
     peers = [node.peer() for _ in range(3)]
     for peer in peers:
         node.send(peer, f"SET k {'v' * 10_000}")

@@ -44,7 +44,7 @@ def test_node_shutting_down_rejects_new_writes_and_finishes_proposed_ones() -> N
     peer = node.peer()
     node.send(peer, "SET k 1")
     node.turn()
-    node.replica.drain()
+    node.replica.drain.begin()
     [first, second] = node.run(peer, "SET k 2")
     assert first == OK
     assert isinstance(second, ErrorReply)

@@ -268,7 +268,7 @@ def test_brpop_in_c_extension_fails_instead_of_blocking_if_node_starts_to_shut_d
     node = make_node(has_front=True)
     worker = node.connect()
     worker.send([[b"BRPOP", b"q", b"0"]])
-    node.node.replica.drain()
+    node.node.replica.drain.begin()
     node.settle()
     assert worker.taken().startswith(b"-")
     assert not len(node.node.machine.tables.of(BlockedClientTable))

@@ -125,7 +125,7 @@ class LocalNode(LoneParts):
             wall_clock_ms=wall_clock_ms,
             monotonic_clock_ms=self._monotonic_ms,
         )
-        self.replica.node = node
+        self.replica.attach_node(node)
         self.log.durable = node.durable
         node.start()
         await until(lambda: node.is_leader and node.applied_index > 0)

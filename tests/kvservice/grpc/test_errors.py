@@ -199,7 +199,7 @@ async def test_loading_node_rejects_grpc_call_as_unavailable_and_says_it_was_not
 
 async def test_stopping_node_rejects_grpc_call_as_unavailable_and_says_it_was_not_applied(node: Node) -> None:
     running, client = node
-    running.replica.drain()
+    running.replica.drain.begin()
     failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k")))
     assert (failure.code.name, failure.reason, failure.outcome) == ("UNAVAILABLE", ShuttingDown.reason, "not_applied")
 
@@ -208,7 +208,7 @@ async def test_grpc_write_over_maxmemory_returns_resource_exhausted(node: Node) 
     running, client = node
     running.config.change({"maxmemory": 1})
     running.replica.this_node.config_changed(frozenset({"maxmemory"}))
-    running.replica.make_room = lambda _commands, _bytes: False
+    running.replica.room.make_room = lambda _commands, _bytes: False
     failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k")))
     assert (failure.code.name, failure.reason, failure.outcome) == (
         "RESOURCE_EXHAUSTED",

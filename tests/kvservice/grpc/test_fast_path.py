@@ -181,7 +181,7 @@ async def test_protected_mode_rejects_repeated_grpc_calls_from_non_loopback_clie
 
 async def test_draining_node_rejects_grpc_set_as_unavailable(node: Node, groups: Groups) -> None:
     running, client = node
-    running.replica.drain()
+    running.replica.drain.begin()
     failure = await failure_of(client.kv.Set(set_request()))
     assert (failure.code, failure.outcome) == (grpc.StatusCode.UNAVAILABLE, "not_applied")
     assert groups.sizes == []
@@ -189,7 +189,7 @@ async def test_draining_node_rejects_grpc_set_as_unavailable(node: Node, groups:
 
 async def test_compiled_grpc_server_rejects_writes_but_serves_reads_at_maxmemory(node: Node, groups: Groups) -> None:
     running, client = node
-    running.replica.make_room = lambda _commands, _bytes: False
+    running.replica.room.make_room = lambda _commands, _bytes: False
     change_redis_settings(running.config, [("maxmemory", "1mb")])
     running.replica.this_node.config_changed(frozenset({"maxmemory"}))
     failure = await failure_of(client.kv.Set(set_request()))

@@ -159,7 +159,7 @@ def test_active_expiry_stops_while_node_is_paused_draining_or_disabled_by_debug(
     elif reason == "debug":
         node.stats.is_expiring_actively = False
     else:
-        node.replica.drain()
+        node.replica.drain.begin()
     for _ in range(5):
         ticker.tick()
         ticker.settle()

@@ -94,7 +94,7 @@ def test_connection_between_shards_is_closed_if_remote_node_is_leaderless_or_dra
     if fault == "no leader":
         two.driver.leader_id = None
     else:
-        two.replica.drain()
+        two.replica.drain.begin()
     network.run(2)
     assert link.is_open
     network.run(2)

@@ -527,7 +527,7 @@ def test_read_forwarded_to_other_shard_uses_consistency_setting_of_forwarding_no
 def test_shard_at_maxmemory_rejects_only_writes_to_its_own_keys(cluster: Cluster) -> None:
     cluster.home.replica.status.maxmemory = 1
     cluster.home.replica.status.is_room_limited = True
-    cluster.home.replica.make_room = lambda *_: False
+    cluster.home.replica.room.make_room = lambda *_: False
     assert cluster.client()("SET a 1", "SET b 1") == cluster.client(2)("SET a 1", "SET b 1") == ["OOM", OK]
 
 

@@ -242,7 +242,7 @@ def test_blocking_command_returns_tryagain_when_too_many_clients_are_blocked(
 
 def test_blocked_clients_receive_error_when_node_shuts_down(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0")
-    clients.node.replica.drain()
+    clients.node.replica.drain.begin()
     clients.settle()
     assert texts(clients.peers["a"].taken()) == ["CLUSTERDOWN The node is shutting down"]
     assert len(waits_of(clients.node)) == 0

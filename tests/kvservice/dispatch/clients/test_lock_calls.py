@@ -200,7 +200,7 @@ def test_lock_waiter_receives_lease_not_found_when_its_lease_is_revoked(holder: 
 def test_lock_waiters_receive_error_when_node_shuts_down(holder: Owner) -> None:
     waiting = Waiting(holder.node)
     settle(holder.node)
-    holder.node.replica.drain()
+    holder.node.replica.drain.begin()
     settle(holder.node)
     assert waiting.peer.taken() == [ErrorReply(ShuttingDown())]
     assert in_queue(holder.node) == 0
@@ -211,7 +211,7 @@ def test_node_shutting_down_without_leader_fails_lock_waiter_and_stops_retrying(
     waiting = Waiting(node)
     settle(node)
     node.lead(None, 2)
-    node.replica.drain()
+    node.replica.drain.begin()
     for _ in range(3):
         node.now_s += 10
         settle(node)

@@ -193,7 +193,7 @@ def test_follower_that_stops_while_it_is_behind_puts_job_back_and_does_not_deliv
     scene.stand_still()
     scene.run(push)
     worker = worker or scene.pop(pop)
-    for step in (scene.follower.replica.drain, scene.follower.replica.end_drain):
+    for step in (scene.follower.replica.drain.begin, scene.follower.replica.drain.end):
         step()
         scene.cluster.settle()
     assert scene.run(listing) == [[b"job"]]
@@ -207,11 +207,11 @@ def test_follower_that_catches_up_while_it_stops_puts_job_back_only_if_its_clien
     worker = scene.pop()
     scene.stand_still()
     scene.run("RPUSH q job")
-    scene.follower.replica.drain()
+    scene.follower.replica.drain.begin()
     if leaves:
         worker.close()
     scene.catch_up()
-    scene.follower.replica.end_drain()
+    scene.follower.replica.drain.end()
     scene.cluster.settle()
     assert (scene.run("LLEN q"), worker.taken()) == (([1], []) if leaves else ([0], [[b"q", b"job"]]))
 

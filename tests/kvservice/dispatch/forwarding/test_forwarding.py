@@ -210,7 +210,7 @@ def test_client_pause_affects_only_clients_of_that_node() -> None:
 def test_follower_that_is_shutting_down_rejects_commands_instead_of_forwarding() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.nodes["n2"]
-    n2.replica.drain()
+    n2.replica.drain.begin()
     peer = n2.peer()
     n2.send(peer, "SET k 1")
     n2.turn()

@@ -66,7 +66,7 @@ def test_leader_that_rejects_a_forwarded_request_rejects_all_later_ones_on_that_
     n2.send(peer, "APPEND k b")
     link.send()
     assert len(link.requests) == 2
-    n1.replica.drain()
+    n1.replica.drain.begin()
     link.arrive()
     n1.replica.status.refusal = None
     link.arrive()

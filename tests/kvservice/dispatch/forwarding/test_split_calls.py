@@ -101,7 +101,7 @@ def test_applied_forwarded_write_after_failed_read_is_not_reported_as_not_applie
 def test_forwarded_commands_in_flight_return_unknown_error_after_internal_error_on_leader(monkeypatch):
     leader = Leader()
     leader.receive("INCR {}")
-    monkeypatch.setattr(leader.node.replica, "dispatch", lambda *_arguments: 1 / 0)
+    monkeypatch.setattr(leader.node.replica.dispatcher, "dispatch", lambda *_arguments: 1 / 0)
     leader.receive("INCR {}", "GET {}")
     replies = [decode_replies(answer.replies) for answer in next_response(leader.stream).replies]
     assert [[reply.cause.resp_prefix for reply in each] for each in replies] == [["UNKNOWN"], ["UNKNOWN"] * 2]

@@ -180,7 +180,7 @@ def test_writes_that_waited_for_leader_are_checked_against_size_and_memory_limit
 def test_client_gets_error_reply_when_checking_write_against_maxmemory_hits_internal_error(has_waited):
     node, defects = FakeNode(maxmemory=LIMIT), []
     node.machine.on_defect = lambda spec, _error: defects.append(spec.name)
-    node.replica.make_room = lambda _commands, _bytes: 1 / 0
+    node.replica.room.make_room = lambda _commands, _bytes: 1 / 0
     lines = "SET a 1", "GET a"
     replies = waiting_for_a_leader(node, *lines) if has_waited else texts(node.run(node.peer(), *lines))
     assert replies == ["ERR internal error in 'set': ZeroDivisionError; the command was not applied", None]

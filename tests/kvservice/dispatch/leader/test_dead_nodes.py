@@ -28,7 +28,7 @@ def test_restarted_node_pushes_back_popped_element_only_if_certainly_undelivered
     node.run(node.peer(), "BLPOP jobs 0")
     # The next start finds a log that ends before the push.
     member.hard_state = hard_state
-    replica.node = member
+    replica.attach_node(member)
     node.run(node.peer(), "RPUSH jobs job")
     member.raft = SimpleNamespace(log=RaftLog(member.last_index, 1, 0, runs=[(0, 0), (1, 1)]))
     replica.begin_incarnation("n1", 2)
@@ -42,7 +42,7 @@ def test_node_with_lost_disk_does_not_push_back_elements_popped_while_catching_u
     replica.begin_incarnation("n1", 1)
     node.run(node.peer(), "BLPOP jobs 0")
     member.hard_state, member.is_quarantined = HardState(1, "", True), True
-    replica.node = member
+    replica.attach_node(member)
     replica.begin_incarnation("n1", 2)
     # The push was delivered before the disk was lost, and precedes whatever the node writes now.
     node.send(node.peer(), "RPUSH jobs job")

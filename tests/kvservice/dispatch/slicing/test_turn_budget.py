@@ -188,4 +188,4 @@ def test_leader_that_has_held_its_clients_for_long_also_holds_writes_of_follower
     while leader.machine.is_paused:
         cluster.pass_time()
     cluster.settle()
-    assert (writer.taken(), leader.replica.paused_since_s) == ([2], None)
+    assert (writer.taken(), leader.replica.paused_entries.since_s) == ([2], None)
