@@ -24,9 +24,13 @@ from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
 
+from kvservice.cluster.containment import Containment
+from kvservice.cluster.fitness import Fitness
 from kvservice.cluster.members import Addresses, Members
+from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.cluster.voter_memory import VoterMemory
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.forwarding.forwarded import ForwardedStream
 from kvservice.dispatch.key_upkeep import KeyUpkeep
 from kvservice.dispatch.leader.maxmemory import MemoryLimit
 from kvservice.dispatch.partial_notifications import EarlierSubscribers
@@ -40,7 +44,12 @@ from kvservice.node.memory_watch import MemoryWatch
 from kvservice.observability.stats import Stats
 from kvservice.protocol.table import CommandSpec
 from kvservice.settings.config import Config
+from kvservice.shards.shards import Shards
+from kvservice.shards.transport import Transport
 from kvservice.state_machine.machine import Machine
+from persistence.errors import StorageError
+from replication.node import Node
+from replication.ports import CrashPoint
 
 
 class Platform(NamedTuple):
@@ -104,7 +113,7 @@ class Parts:
         assert hasattr(node, "shards"), "the node's owner has not called join"
         replica.status.refusal = refusal
         self.eviction = MemoryLimit(replica, platform.random, platform.wall_clock_ms)
-        voter_memory = VoterMemory(replica, self.members)
+        voter_memory = VoterMemory(replica.machine, replica.this_node, replica.client, self.members)
         voter_memory.check()
         switches = MasterSwitches(node, pubsub.announce)
         switches.check()
@@ -135,3 +144,89 @@ class Parts:
             certificates=own.certificates,
         )
         """They may read and change keys, so the owner runs them through ``Machine.between_entries``."""
+
+    # -- parts that the owner has built when it has their other arguments ----------------------------------------------
+
+    def new_shards(self, transport: Transport, crash_point: CrashPoint) -> Shards:
+        """Build this node's part in a cluster with shards."""
+        replica = self.replica
+        return Shards(
+            replica.machine,
+            replica.this_node,
+            replica.status,
+            replica.ids,
+            replica.timers,
+            replica.client,
+            replica.runner,
+            replica.router,
+            replica.forwarder,
+            replica.read_modes,
+            replica.holds,
+            replica.pipeline_parts,
+            replica.earlier_writes,
+            replica.blocked,
+            self.connections,
+            self.connections.node_commands,
+            self.connections.watches,
+            self.connections.pubsub,
+            self.connections.monitors,
+            transport,
+            crash_point,
+            self.platform.on_failed_duty,
+        )
+
+    def new_containment(
+        self,
+        node: Node,
+        files: RepairFiles,
+        found: Record,
+        other_refusal: Callable[[], RedanError | None],
+        on_failed: Callable[[StorageError], None],
+    ) -> Containment:
+        """Build what stops this node from serving while its data differs from that of the others."""
+        replica = self.replica
+        return Containment(
+            replica.machine,
+            replica.this_node,
+            replica.status,
+            replica.ids,
+            replica.client,
+            replica.runner,
+            replica.router,
+            replica.forwarder,
+            replica.dispatcher,
+            replica.divergence,
+            replica.blocked,
+            replica.lock_calls,
+            node,
+            files,
+            found,
+            other_refusal=other_refusal,
+            on_failed=on_failed,
+        )
+
+    def new_fitness(self, node: Node, is_contained: Callable[[str], bool], now_ms: Callable[[], int]) -> Fitness:
+        """Build what judges which member should lead, and how fast the leader may admit writes."""
+        replica = self.replica
+        return Fitness(
+            replica.config,
+            replica.machine,
+            replica.status,
+            replica.timers,
+            replica.router,
+            replica.forwarder,
+            replica.pipeline_parts,
+            replica.throttle,
+            replica.index_writers,
+            replica.lag,
+            node,
+            is_contained,
+            now_ms,
+        )
+
+    def new_forwarded_stream(
+        self, peer: str, wake: Callable[[], None], flush: Callable[[], None] | None = None
+    ) -> ForwardedStream:
+        """Build the receiving end of the commands that another node forwards."""
+        replica = self.replica
+        return ForwardedStream(replica, peer, wake, flush)

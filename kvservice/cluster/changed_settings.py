@@ -14,11 +14,13 @@ from collections.abc import Callable
 from typing import Final
 
 from kvservice.cluster.settings_record import SettingsRecord
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.status import Timers
 from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.node.cluster_wide import CLUSTER_WIDE, can_store, change_for_cluster, has_values
 from kvservice.node.config_names import REPLICATED_ONLY
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
+from kvservice.settings.config import Config
 from kvservice.state_machine.shard_plan import HOME
 
 RETRY_SECONDS: Final = 0.5
@@ -31,14 +33,18 @@ class ChangedSettings:
 
     def __init__(
         self,
-        replica: Replica,
+        config: Config,
+        this_node: ThisNode,
+        timers: Timers,
         record: SettingsRecord,
         in_thread: Callable[[Callable[[], None]], object],
     ) -> None:
-        self._replica = replica
+        self._config = config
+        self._this_node = this_node
+        self._timers = timers
         self._record = record
         self._in_thread = in_thread
-        replica.this_node.prefer_settings(self._values())
+        this_node.prefer_settings(self._values())
 
     def _values(self) -> dict[str, str]:
         return {name: self._record.given[name] or "" for name in self._record.changed if name in CLUSTER_WIDE}
@@ -48,12 +54,12 @@ class ChangedSettings:
         given = self._record.given
         unusual = [name for name, default in REPLICATED_ONLY.items() if given[name] not in (None, "", default)]
         # Any other shard joins a cluster that exists already.
-        self._record.begin_serving(unusual if self._replica.config.shard == HOME else ())
+        self._record.begin_serving(unusual if self._config.shard == HOME else ())
         self._in_thread(self._record.write)
         self._submit()
 
     def _submit(self) -> None:
-        node, after = self._replica.this_node, self._replica.timers.after
+        node, after = self._this_node, self._timers.after
         left = self._values()
         node.prefer_settings(left)
         values = {name: value for name, value in left.items() if can_store(name, node.machine.level)}

@@ -29,9 +29,19 @@ from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.cluster.standing import Standing, last_equal_index, standing_of
 from kvservice.commands.internal.blocked_clients import UNWAIT_NODE
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.lock_calls import LockCalls
+from kvservice.dispatch.dispatcher import Dispatcher
+from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.forwarding.forwarder import Forwarder
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.status import ReplicaStatus, UniqueIds
 from kvservice.errors import Loading, RedanError, ShuttingDown
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS, BlockedClientTable
 from persistence.errors import StorageError
 from replication.core.leader import successor
@@ -75,7 +85,18 @@ class Containment:
 
     def __init__(
         self,
-        replica: Replica,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        client: InternalClient,
+        runner: Runner,
+        router: Router,
+        forwarder: Forwarder,
+        dispatcher: Dispatcher,
+        divergence: Divergence,
+        blocked: BlockedClients,
+        lock_calls: LockCalls,
         node: Node,
         files: RepairFiles,
         found: Record,
@@ -91,8 +112,18 @@ class Containment:
         self.applied_indexes: dict[str, int] = {}
         """An index that each peer has applied, according to its last digest and status."""
         self.standing = Standing.UNKNOWN
-        self._replica = replica
-        self._divergence = replica.divergence
+        self._table = this_node.table
+        self._machine = machine
+        self._this_node = this_node
+        self._status = status
+        self._ids = ids
+        self._client = client
+        self._router = router
+        self._forwarder = forwarder
+        self._dispatcher = dispatcher
+        self._blocked = blocked
+        self._lock_calls = lock_calls
+        self._divergence = divergence
         self._node = node
         self._files = files
         self._other_refusal = other_refusal
@@ -110,7 +141,7 @@ class Containment:
         """No write after this index was acknowledged here, whether as a follower or in an earlier run."""
         self._has_answered = False
         """Whether a write was acknowledged since ``_answered_index`` was last updated."""
-        replica.runner.on_write_answered.append(self._write_answered)
+        runner.on_write_answered.append(self._write_answered)
         if found.is_contained:
             self._begin("it differed before the restart")
 
@@ -118,7 +149,7 @@ class Containment:
 
     def check(self) -> None:
         """Compare the peer digests that were ahead of this node, and act on the result. Call once a second."""
-        machine = self._replica.machine
+        machine = self._machine
         self._checks += 1
         # An idle cluster may never reach the next regular checkpoint, so make one at the current index.
         if machine.index == self._index_at_check and not machine.is_paused:
@@ -135,9 +166,9 @@ class Containment:
 
     def digest(self) -> StateDigest:
         """Return the digest and status to broadcast."""
-        newest = self._replica.machine.digests.checkpoint()
+        newest = self._machine.digests.checkpoint()
         digest = StateDigest(*newest) if newest is not None else NO_DIGEST
-        applied_index = self._replica.machine.index if self._node.configuration.is_learner(self.name) else 0
+        applied_index = self._machine.index if self._node.configuration.is_learner(self.name) else 0
         return digest._replace(containment=msgpack.encode(replace(self.status, applied_index=applied_index)))
 
     def digest_received(self, peer: str, digest: StateDigest) -> None:
@@ -186,9 +217,9 @@ class Containment:
     @property
     def may_have_answered(self) -> bool:
         """Whether this node may have acknowledged a write since its digest last matched a majority, or still may."""
-        replica, node = self._replica, self._node
+        node = self._node
         # A call in flight may still be acknowledged from this node's state.
-        if replica.forwarder.calls_pending or replica.router.calls_open or node.proposals_pending or self._has_waits:
+        if self._forwarder.calls_pending or self._router.calls_open or node.proposals_pending or self._has_waits:
             return True
         self._note_answers()
         answered_index = max(self._answered_index, node.proposed_index)
@@ -250,49 +281,47 @@ class Containment:
             self.hand_over()
 
     def _begin(self, reason: str) -> None:
-        replica, refusal = self._replica, Diverged()
-        log.error(Event.SERVING_STOPPED, reason=reason, index=replica.machine.index)
+        refusal = Diverged()
+        log.error(Event.SERVING_STOPPED, reason=reason, index=self._machine.index)
         self.status = replace(self.status, is_contained=True)
         self._contained_at = self._checks
         self._node.set_contained(True)
         # Lock waiters leave their queues by sending commands, so do this before commands are refused.
-        replica.lock_calls.end_all(refusal)
+        self._lock_calls.end_all(refusal)
         self._divergence.refusal = refusal
-        if not isinstance(replica.status.refusal, (Loading, ShuttingDown)):
-            replica.status.refusal = refusal
+        if not isinstance(self._status.refusal, (Loading, ShuttingDown)):
+            self._status.refusal = refusal
         for listener in self._divergence.on_refusing:
             listener()
 
     def _end(self) -> None:
-        replica = self._replica
-        log.info(Event.SERVING_RESUMED, index=replica.machine.index)
+        log.info(Event.SERVING_RESUMED, index=self._machine.index)
         self.status = replace(self.status, is_contained=False)
         self._node.set_contained(False)
-        if replica.status.refusal is self._divergence.refusal:
-            replica.status.refusal = self._other_refusal()
+        if self._status.refusal is self._divergence.refusal:
+            self._status.refusal = self._other_refusal()
         self._divergence.refusal = None
 
     @property
     def _has_waits(self) -> bool:
-        return self._replica.ids.incarnation in self._replica.machine.tables.of(BlockedClientTable).lives
+        return self._ids.incarnation in self._machine.tables.of(BlockedClientTable).lives
 
     def _send_away(self) -> None:
         """Drop blocked, subscribed and tracking clients, which would get data from this node without a new request."""
-        replica = self._replica
         if self._has_waits:
             # Bypass admission, which refuses everything now. The released clients retry, and are refused.
-            command = [UNWAIT_NODE, replica.ids.incarnation, b"%d" % NEVER_MS]
-            row = replica.table.find_any(UNWAIT_NODE)
+            command = [UNWAIT_NODE, self._ids.incarnation, b"%d" % NEVER_MS]
+            row = self._table.find_any(UNWAIT_NODE)
             assert row is not None
-            caller = replica.client.new_session(0)
+            caller = self._client.new_session(0)
             caller.waiting.append((1, lambda _replies: None))
-            replica.dispatcher.dispatch(caller, [row], [command], perf_counter_ns())
+            self._dispatcher.dispatch(caller, [row], [command], perf_counter_ns())
         is_overdue = self._checks - self._contained_at >= WAITING_CHECKS
-        for session in replica.this_node.clients():
+        for session in self._this_node.clients():
             if (
                 session.subscribed_names
                 or session.tracking is not None
-                or (is_overdue and replica.blocked.waits(session))
+                or (is_overdue and self._blocked.waits(session))
             ):
                 session.close(after_replies=False)
 
@@ -304,3 +333,9 @@ class Containment:
         if target := successor(node.raft, self.is_contained):
             with suppress(ReplicationError):
                 node.transfer(target)
+
+
+NewContainment = Callable[
+    [Node, RepairFiles, Record, Callable[[], RedanError | None], Callable[[StorageError], None]], Containment
+]
+"""Builds a Containment from the arguments that are not parts of the node (kvservice/assembly)."""

@@ -19,9 +19,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.dispatch.lag import MEASURE_MS, NOT_READY_MS
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.lag import MEASURE_MS, NOT_READY_MS, Lag
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.observability.logs import Event, Log
+from kvservice.settings.config import Config
 from replication.node import TICK_MS, Node
 
 REPEAT_MS: Final = 1000
@@ -33,11 +34,11 @@ log = Log("cluster")
 class CutOffDetector:
     """Sets ``ReplicaStatus.is_cut_off``."""
 
-    def __init__(self, replica: Replica, is_leader_stalled: Callable[[], bool]) -> None:
-        self._status = replica.status
-        self._config = replica.config
+    def __init__(self, config: Config, status: ReplicaStatus, lag: Lag, is_leader_stalled: Callable[[], bool]) -> None:
+        self._status = status
+        self._config = config
         self._is_leader_stalled = is_leader_stalled
-        self._lag = replica.lag
+        self._lag = lag
         self._following_ms = 0
         """For how long this node has been serving as a follower, while no leader was stalled."""
         self._leaderless_ms: int | None = None

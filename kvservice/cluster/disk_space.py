@@ -25,10 +25,14 @@ from time import monotonic
 from typing import Final, NamedTuple
 
 from kvservice.cluster.fitness import Fitness
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.room import Room
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.node.disk_state import DiskFigures
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
+from kvservice.settings.config import Config
 from kvservice.snapshots.taking import Snapshots
+from kvservice.state_machine.machine import Machine
 from persistence.disk import RealDisk
 from persistence.errors import StorageError
 from persistence.reserve import META_BYTES
@@ -100,7 +104,11 @@ class DiskSpace:
 
     def __init__(
         self,
-        replica: Replica,
+        config: Config,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        room: Room,
         wal: Wal,
         snapshots: Snapshots,
         fitness: Fitness,
@@ -111,8 +119,10 @@ class DiskSpace:
         broadcast: Callable[[], None],
     ) -> None:
         # directory: that of the snapshots. broadcast: sends this node's condition to its peers.
-        self._replica = replica
-        self._state = replica.this_node.disk
+        self._config = config
+        self._machine = machine
+        self._room = room
+        self._state = this_node.disk
         self._wal = wal
         self._snapshots = snapshots
         self._fitness = fitness
@@ -129,7 +139,7 @@ class DiskSpace:
         self._snapshot_bytes = 0
         """The space that the log leaves for the next snapshot; 0 if that does not fit anyway."""
         wal.limit_growth(self._has_room_for_log)
-        replica.status.on_leader_change.append(self.update)
+        status.on_leader_change.append(self.update)
 
     def tick(self) -> None:
         """Start a measurement if one is due."""
@@ -143,7 +153,7 @@ class DiskSpace:
     async def measure(self) -> None:
         """Measure the disk, and delete what is no longer needed."""
         self._measured_s, self._appended_bytes = monotonic(), self._wal.stats.appended_bytes
-        state, snapshots, config = self._state, self._snapshots, self._replica.config
+        state, snapshots, config = self._state, self._snapshots, self._config
         try:
             # A file may vanish between the listing and its measurement. The last result then holds until the next.
             with suppress(OSError, StorageError):
@@ -164,7 +174,7 @@ class DiskSpace:
         """Bring the reserve to its size, and measure; None if the figures are of different moments. Blocks."""
         total, _, free = shutil.disk_usage(self._directory)
         # The segments of a new log are smaller than the setting.
-        segment = min(self._replica.config.wal_segment_bytes, self._wal.stats.bytes_on_disk)
+        segment = min(self._config.wal_segment_bytes, self._wal.stats.bytes_on_disk)
         wanted = META_BYTES + min(2 * segment + self._snapshot_sizes()[0] // DELETES_SHARE, total // RESERVE_SHARE)
         # Taking all that is free would fail the writes that are under way.
         self._reserve.resize(min(wanted, self._reserve.size_bytes + free // 2))
@@ -202,7 +212,7 @@ class DiskSpace:
     def _act_on(self, usage: Usage) -> None:
         state, snapshots, wal = self._state, self._snapshots, self._wal
         situation = Situation(
-            memory_bytes=self._replica.machine.memory.used_bytes,
+            memory_bytes=self._machine.memory.used_bytes,
             memory_bytes_at_snapshot=snapshots.memory_bytes_at_last,
             logged_bytes=wal.bytes_from(snapshots.last_index),
             was_full=state.is_full,
@@ -222,7 +232,7 @@ class DiskSpace:
         self._was_waiting = situation.is_log_waiting
 
         # Even a peer that keeps up may need the last two segments.
-        snapshots.log_room_bytes = max(room, 2 * self._replica.config.wal_segment_bytes)
+        snapshots.log_room_bytes = max(room, 2 * self._config.wal_segment_bytes)
         snapshots.keeps_one, snapshots.is_needed_for_space = verdict.keeps_one_snapshot, verdict.needs_snapshot
         self._reserve.is_open_to_snapshots = verdict.snapshot_fits
         if verdict.snapshot_fits:
@@ -245,7 +255,7 @@ class DiskSpace:
     def update(self) -> None:
         """Decide from the members' last conditions whether writes that add data are refused."""
         self._state.writes_refused_for = self._fitness.full_disks()
-        self._replica.room.update_limits()
+        self._room.update_limits()
 
 
 def judge(usage: Usage, node: Situation) -> Verdict:

@@ -30,11 +30,13 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from kvservice.commands.internal.feature_level import DATABASES, raising
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.internal_client import InternalClient
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
+from kvservice.settings.config import Config
 from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.databases import DatabaseCount
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL, OLDEST_SERVING_LEVEL
 from replication.node import Node
@@ -58,18 +60,21 @@ class Levels:
 
     def __init__(
         self,
-        replica: Replica,
+        config: Config,
+        machine: Machine,
+        client: InternalClient,
         announced_by: Callable[[str], int],
         databases_of: Callable[[str], int],
         own: int = NEWEST_LEVEL,
     ) -> None:
         # announced_by, databases_of: the allowed level and the databases that a peer last announced; 0 if it has not
         # greeted since this node started. own: the newest level that this node supports.
-        self._replica = replica
+        self._machine = machine
+        self._client = client
         self._announced_by = announced_by
         self._databases_of = databases_of
-        self._count = replica.machine.tables.of(DatabaseCount)
-        self._own = allowed_level(own, replica.config.feature_level_max)
+        self._count = machine.tables.of(DatabaseCount)
+        self._own = allowed_level(own, config.feature_level_max)
         self._is_asked = False
         self._seen = OLDEST_LEVEL
         self.is_held = False
@@ -78,21 +83,21 @@ class Levels:
     @property
     def may_serve(self) -> bool:
         """Whether the cluster has reached the level from which this version serves data commands."""
-        return self._replica.machine.level >= OLDEST_SERVING_LEVEL
+        return self._machine.level >= OLDEST_SERVING_LEVEL
 
     def check(self, node: Node) -> None:
         """On the leader, raise the level and change the number of databases as far as all members allow."""
-        reached = self._replica.machine.tables.level
+        reached = self._machine.tables.level
         if reached != self._seen:
             self._seen = reached
             log.info(Event.FEATURE_LEVEL_REACHED, feature_level=reached)
         if node.is_leader and not (self._is_asked or self.is_held) and (commands := self._changes(node.raft.peers)):
             self._is_asked = True
-            self._replica.client.ask(0, commands, self._answered)
+            self._client.ask(0, commands, self._answered)
 
     def _changes(self, peers: Collection[str]) -> list[Args]:
         """Return the commands that bring the level and the number of databases up to date."""
-        machine = self._replica.machine
+        machine = self._machine
         readable = max(OLDEST_SERVING_LEVEL, min([self._own, *map(self._announced_by, peers)]))
         commands = [raising(readable)] if readable > machine.tables.level else []
         # A member that has not greeted may have just as many as the cluster uses now.
@@ -108,7 +113,7 @@ class Levels:
     async def settle(self, node: Node, scheduler: Scheduler = EVENT_LOOP) -> None:
         """Wait for the newest level, if it can be expected; see the module header."""
         until = scheduler.now() + SETTLE_SECONDS
-        while self._replica.machine.level < self._own and not node.is_stopped:
+        while self._machine.level < self._own and not node.is_stopped:
             self.check(node)
             levels = list(map(self._announced_by, node.raft.peers))
             is_final = self.may_serve and any(0 < level < self._own for level in levels)
@@ -131,11 +136,11 @@ class Levels:
                 remind_s = scheduler.now() + SETTLE_SECONDS
                 log.warning(Event.FEATURE_LEVEL_AWAITED, text=self._reason_to_wait(node))
             self.check(node)
-            self._replica.machine.between_entries(meanwhile)
+            self._machine.between_entries(meanwhile)
             await scheduler.sleep(SLOW_POLL_SECONDS)
 
     def _reason_to_wait(self, node: Node) -> str:
-        level = self._replica.machine.level
+        level = self._machine.level
         text = f"the cluster is at feature level {level}, and this version serves from level {OLDEST_SERVING_LEVEL} on"
         silent = ", ".join(peer for peer in node.raft.peers if not self._announced_by(peer)) or "none"
         if node.leader_id is None or node.is_leader:

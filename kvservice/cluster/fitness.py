@@ -29,9 +29,16 @@ from msgspec.structs import replace
 
 from kvservice.cluster.flow_control import FlowControl
 from kvservice.cluster.round_trips import RoundTrips
-from kvservice.dispatch.lag import BEHIND_MS, MEASURE_MS, NO_LAG, UNKNOWN_LAG, LagReport
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.forwarding.forwarder import Forwarder
+from kvservice.dispatch.lag import BEHIND_MS, MEASURE_MS, NO_LAG, UNKNOWN_LAG, Lag, LagReport
+from kvservice.dispatch.leader.throttle import Throttle
+from kvservice.dispatch.pipeline_parts import PipelineParts
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.slicing.index_writers import IndexWriters
+from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.observability.logs import Event, Log
+from kvservice.settings.config import Config
+from kvservice.state_machine.machine import Machine
 from replication.core.leader import successor
 from replication.core.quorum import is_granted
 from replication.member_clocks import CLOSE_MS
@@ -140,9 +147,28 @@ class Fitness:
     """The conditions of the members as one node knows them."""
 
     def __init__(
-        self, replica: Replica, node: Node, is_contained: Callable[[str], bool], now_ms: Callable[[], int]
+        self,
+        config: Config,
+        machine: Machine,
+        status: ReplicaStatus,
+        timers: Timers,
+        router: Router,
+        forwarder: Forwarder,
+        pipeline_parts: PipelineParts,
+        throttle: Throttle,
+        index_writers: IndexWriters,
+        lag: Lag,
+        node: Node,
+        is_contained: Callable[[str], bool],
+        now_ms: Callable[[], int],
     ) -> None:
-        self._replica = replica
+        self._status = status
+        self._router = router
+        self._forwarder = forwarder
+        self._pipeline_parts = pipeline_parts
+        self._throttle = throttle
+        self._index_writers = index_writers
+        self._lag = lag
         self._node = node
         self._raft = node.raft
         self._is_contained = is_contained
@@ -159,8 +185,8 @@ class Fitness:
         """The commit index at the previous check."""
         self._last_leader = ""
         self._lag_due_ms = 0
-        self.flow_control = FlowControl(replica, node)
-        replica.index_writers.deciding_backlogs_ms = self._deciding_index_backlogs_ms
+        self.flow_control = FlowControl(config, machine, timers, throttle, lag, node)
+        index_writers.deciding_backlogs_ms = self._deciding_index_backlogs_ms
 
     @property
     def has_handed_over(self) -> bool:
@@ -199,7 +225,7 @@ class Fitness:
             self._node.log_time.heard(peer, condition.clock_ms)
         self._compare_lags()
         if condition.index_backlogs_ms:
-            self._replica.index_writers.check()
+            self._index_writers.check()
 
     def tick(self) -> bool:
         """Act on this node's lag; return whether its condition is to be sent now."""
@@ -212,8 +238,8 @@ class Fitness:
         if (now_ms := self._now_ms()) < self._lag_due_ms:
             return False
         self._lag_due_ms = now_ms + MEASURE_MS
-        lag, slows_writes = self._replica.lag.report(), self._replica.throttle.rate > 0
-        index_backlogs_ms = self._replica.index_writers.own_backlogs_ms()
+        lag, slows_writes = self._lag.report(), self._throttle.rate > 0
+        index_backlogs_ms = self._index_writers.own_backlogs_ms()
         has_changed = (lag, slows_writes, index_backlogs_ms) != (own.lag, own.slows_writes, own.index_backlogs_ms)
         if has_changed or slows_writes:
             self._own = replace(own, lag=lag, slows_writes=slows_writes, index_backlogs_ms=index_backlogs_ms)
@@ -227,12 +253,12 @@ class Fitness:
         self._node.set_behind({name for name, its in voters.items() if any(map(its.lag.is_behind, fit))})
         self.flow_control.update({name: its.lag for name, its in voters.items() if name != raft.name})
         # A follower's fast paths join the writes of many clients, which the leader could then not tell apart.
-        self._replica.status.set_slows_writes(self._replica.throttle.rate > 0 or self._of_leader().slows_writes)
+        self._status.set_slows_writes(self._throttle.rate > 0 or self._of_leader().slows_writes)
 
     def _deciding_index_backlogs_ms(self) -> dict[int, int]:
         """Return for each index its backlog on the leader or on the fastest majority, whichever is larger."""
         reports = {name: its.index_backlogs_ms for name, its in self._responding_voters().items()}
-        reports[self._raft.name] = self._replica.index_writers.own_backlogs_ms()
+        reports[self._raft.name] = self._index_writers.own_backlogs_ms()
         deciding = {}
         for index_id in sorted({index_id for report in reports.values() for index_id in report}):
             backlogs_ms = {name: report.get(index_id, 0) for name, report in reports.items()}
@@ -261,7 +287,7 @@ class Fitness:
             return
         self._checks += 1
         self._own = replace(self._measure(resources), is_clock_off=node.log_time.off_ms() != 0)
-        self._replica.lag.is_disk_slow = (self._own.sync_ms or 0) >= SLOW_SYNC_MS
+        self._lag.is_disk_slow = (self._own.sync_ms or 0) >= SLOW_SYNC_MS
         self._peers = {peer: known for peer, known in self._peers.items() if peer in raft.peers}
         voters = self._responding_voters()
         candidates = self._candidates(voters).values()
@@ -282,7 +308,7 @@ class Fitness:
             if node.progress_age_ms >= (REFUSE_WRITES_MS if is_able else HUNG_MS):
                 self._stall()
         elif self._own.is_disk_hung or self.is_leader_stalled():
-            self._replica.forwarder.stop_waiting_for_log()
+            self._forwarder.stop_waiting_for_log()
         self._committed = node.commit_index
 
     def set_disk_full(self, is_full: bool) -> None:
@@ -343,7 +369,7 @@ class Fitness:
         raft.set_delays(round_trip_ms // TICK_MS, sync_ticks)
         # Syncs are timed in ticks, so one may take almost a tick longer than reported.
         sync_ms = self._of_fastest_majority({name: its.sync_ms or 0 for name, its in voters.items()}) + TICK_MS
-        self._replica.pipeline_parts.set_delays(round_trip_ms, sync_ms)
+        self._pipeline_parts.set_delays(round_trip_ms, sync_ms)
 
     def _hand_over(self, voters: dict[str, Condition]) -> None:
         raft, own, now_ms = self._raft, self._own, self._now_ms()
@@ -411,4 +437,8 @@ class Fitness:
         self._node.stall()
         if not was_stalled:
             log.warning(Event.WRITES_STALLED, seconds=self._node.commit_age_ms // 1000)
-            self._replica.router.admit_again()
+            self._router.admit_again()
+
+
+NewFitness = Callable[[Node, Callable[[str], bool], Callable[[], int]], Fitness]
+"""Builds a Fitness from the arguments that are not parts of the node (kvservice/assembly)."""

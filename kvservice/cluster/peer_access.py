@@ -20,7 +20,8 @@ from urllib.parse import unquote
 
 from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.cluster_meta import ClusterMeta
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.status import ReplicaStatus
+from kvservice.node.this_node import ThisNode
 from kvservice.security.protected_mode import is_own_address
 from kvservice.settings.config import Config
 from kvservice.settings.values import ANY_HOSTS, HostPort, parse_address
@@ -37,8 +38,10 @@ def is_local_only(config: Config) -> bool:
 class LocalOnly:
     """Rules A and B. Each method returns the reason for a refusal, or an empty string."""
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
+    def __init__(self, config: Config, this_node: ThisNode, status: ReplicaStatus) -> None:
+        self._config = config
+        self._this_node = this_node
+        self._status = status
 
     def refusal_of_caller(self, caller: str) -> str:
         """For any call. ``caller`` is an address in gRPC's notation."""
@@ -55,14 +58,14 @@ class LocalOnly:
     def refusal_of_member(self) -> str:
         """For a caller that greets as a member."""
         # Only a leader is sure to be alone: any other node may be applying old configurations.
-        is_alone = self._replica.node.is_leader and len(self._replica.this_node.group.members()) == 1
+        is_alone = self._status.node.is_leader and len(self._this_node.group.members()) == 1
         return self.refusal_of_newcomer() if is_alone else ""
 
     def _has_password(self) -> bool:
-        permissions = self._replica.this_node.permissions
+        permissions = self._this_node.permissions
         default = permissions.default
         # A new setting reaches the users only after the start.
-        if self._replica.config.requirepass or not (default.is_on and default.needs_no_password):
+        if self._config.requirepass or not (default.is_on and default.needs_no_password):
             return True
         return any(user is not None and user.passwords for user in map(permissions.find, permissions.names))
 

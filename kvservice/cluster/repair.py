@@ -26,8 +26,7 @@ from kvservice.cluster.containment import SILENT_CHECKS, Containment, Status
 from kvservice.cluster.errors import ChangeInProgress, RepairRefused, UnknownMember
 from kvservice.cluster.standing import Standing, agree_since_difference
 from kvservice.cluster.state_loader import StateLoader
-from kvservice.dispatch.divergence import Agreement
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.divergence import Agreement, Divergence
 from kvservice.observability.logs import Event, Log
 from kvservice.snapshots.scheduler import Scheduler
 from persistence.errors import StorageError
@@ -75,7 +74,7 @@ class Repair:
 
     def __init__(
         self,
-        replica: Replica,
+        divergence: Divergence,
         node: Node,
         loader: StateLoader,
         containment: Containment,
@@ -85,8 +84,7 @@ class Repair:
         spawn: Callable[[Coroutine[None, None, None]], None],
         on_failed: Callable[[StorageError], None],
     ) -> None:
-        self._replica = replica
-        self._divergence = replica.divergence
+        self._divergence = divergence
         self._node = node
         self._name = containment.name
         self._loader = loader

@@ -19,16 +19,20 @@ from typing import Final, Protocol
 
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.cluster_meta import ClusterMeta
-from kvservice.cluster.containment import Containment
+from kvservice.cluster.containment import Containment, NewContainment
 from kvservice.cluster.generations import GenerationCheck
 from kvservice.cluster.lease_note import LeaseNoteFile
 from kvservice.cluster.opening import Opened, Opening, open_group
 from kvservice.cluster.repair_files import Record, RepairFiles
+from kvservice.dispatch.divergence import Divergence
 from kvservice.dispatch.leader.log_ahead import AheadNotes
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Loading, RedanError
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.logs import Event, Log
+from kvservice.observability.stats import Stats
 from kvservice.snapshots import replay as recovery
 from kvservice.snapshots.reload import ReloadedMachine
 from kvservice.state_machine.machine import Machine
@@ -66,7 +70,14 @@ class StateLoader:
     def __init__(
         self,
         opening: Opening,
-        replica: Replica,
+        machine: Machine,
+        stats: Stats,
+        status: ReplicaStatus,
+        runner: Runner,
+        router: Router,
+        divergence: Divergence,
+        attach_node: Callable[[Node], None],
+        new_containment: NewContainment,
         *,
         spawn: Callable[[Coroutine[None, None, None]], None],
         on_failed: Callable[[StorageError], None],
@@ -76,7 +87,14 @@ class StateLoader:
         # spawn: runs a coroutine in the background. on_failed: called when a disk error has stopped the node.
         # other_refusal: any reason to refuse clients although the state is loaded.
         self._opening = opening
-        self._replica = replica
+        self._machine = machine
+        self._stats = stats
+        self._status = status
+        self._runner = runner
+        self._router = router
+        self._divergence = divergence
+        self._attach_node = attach_node
+        self._new_containment = new_containment
         self._spawn = spawn
         self._on_failed = on_failed
         self._other_refusal = other_refusal
@@ -99,19 +117,18 @@ class StateLoader:
         start_log: Callable[[Opened], None],
         until_durable: Callable[[], Awaitable[object]],
     ) -> Opened:
-        """Read the directory into the replica's state machine. Raises StorageError.
+        """Read the directory into the node's state machine. Raises StorageError.
 
         ``start_log`` makes the log take appends; ``until_durable`` returns when what was just appended is durable.
         """
-        replica = self._replica
         self._last_run = await self._opening.scheduler.in_thread(self.repair_files.open)
-        machines = [replica.machine]
+        machines = [self._machine]
         opened, machine = await open_group(
             self._opening, lambda: machines.pop() if machines else self.new_machine(), cluster_meta
         )
-        if machine is not replica.machine:
-            replica.machine.replace_by(machine)
-        replica.stats.keys_loaded = sum(database.key_count for database in replica.machine.databases)
+        if machine is not self._machine:
+            self._machine.replace_by(machine)
+        self._stats.keys_loaded = sum(database.key_count for database in self._machine.databases)
         self._cluster_meta = opened.cluster_meta
         start_log(opened)
         if opened.cluster_meta.is_quarantined:
@@ -126,25 +143,19 @@ class StateLoader:
 
     def attach(self, node: Node, snapshots: SnapshotTaker) -> None:
         """Connect the Raft node that was built from the result of ``open``. Call before the node starts."""
-        replica = self._replica
         self._node = node
-        replica.attach_node(node)
+        self._attach_node(node)
         self._snapshots = snapshots
-        snapshots.loaded(replica.machine.index)
-        replica.runner.wall_clock_ms = node.log_time.now_ms
-        notes = AheadNotes(replica.machine, node)
-        node.before_write_ahead, replica.router.scripts.before_batch = notes.before_write, notes.before_scripts
-        replica.runner.on_configuration.append(self._configuration_changed)
-        replica.runner.on_restore.append(self._restore)
+        snapshots.loaded(self._machine.index)
+        self._runner.wall_clock_ms = node.log_time.now_ms
+        notes = AheadNotes(self._machine, node)
+        node.before_write_ahead, self._router.scripts.before_batch = notes.before_write, notes.before_scripts
+        self._runner.on_configuration.append(self._configuration_changed)
+        self._runner.on_restore.append(self._restore)
         opening = self._opening
         self.generations = GenerationCheck(opening.directory, node, opening.scheduler, self._spawn, self._on_failed)
-        self.containment = Containment(
-            replica,
-            node,
-            self.repair_files,
-            self._last_run,
-            other_refusal=self._other_refusal,
-            on_failed=self._on_failed,
+        self.containment = self._new_containment(
+            node, self.repair_files, self._last_run, self._other_refusal, self._on_failed
         )
 
     async def replay(self) -> None:
@@ -155,19 +166,19 @@ class StateLoader:
     def new_machine(self) -> Machine:
         """Return an empty machine to load a snapshot into."""
         machine = Machine(TABLE, self._opening.config.databases, random.Random)
-        machine.on_defect = self._replica.machine.on_defect
+        machine.on_defect = self._machine.on_defect
         return machine
 
     @property
     def refusal(self) -> RedanError | None:
         """The error that clients get instead of service, once the log is read; normally None."""
         is_loading = self._node is not None and self._node.is_restoring
-        return self._replica.divergence.refusal or (self._loading if is_loading else self._other_refusal())
+        return self._divergence.refusal or (self._loading if is_loading else self._other_refusal())
 
     # -- cluster metadata ----------------------------------------------------------------------------------------------
 
     def _configuration_changed(self, configuration: Configuration) -> None:
-        self._replica.divergence.keep(configuration.members)
+        self._divergence.keep(configuration.members)
         if self._cluster_meta.latest != configuration:
             self._cluster_meta = self._cluster_meta._replace(latest=configuration)
             self._spawn(self._write_cluster_meta())
@@ -200,13 +211,13 @@ class StateLoader:
         Their commands are not forwarded: the node may become leader while it loads, and would then check memory and
         value sizes against the old keys. DEBUG DIGEST would report the old keys too.
         """
-        replica, node, opening = self._replica, self._node, self._opening
+        node, opening = self._node, self._opening
         assert node is not None
-        if replica.status.refusal is None:
-            replica.status.refusal = self._loading
+        if self._status.refusal is None:
+            self._status.refusal = self._loading
         path = snapshot_path(opening.directory.snapshots, snapshot.last_index, snapshot.last_term)
         self._snapshots.is_suspended = True
-        await recovery.free_keys(replica.machine, opening.scheduler)
+        await recovery.free_keys(self._machine, opening.scheduler)
         fresh = self.new_machine()
         try:
             await recovery.load_file(path, opening.disk, fresh, opening.scheduler)
@@ -214,12 +225,12 @@ class StateLoader:
             node.stop()
             self._on_failed(error)
             return
-        replica.machine.replace_by(fresh)
-        replica.divergence.state_replaced()
+        self._machine.replace_by(fresh)
+        self._divergence.state_replaced()
         self._snapshots.is_suspended = False
         self._snapshots.loaded(snapshot.last_index)
-        if replica.status.refusal is self._loading:
-            replica.status.refusal = replica.divergence.refusal or self._other_refusal()
+        if self._status.refusal is self._loading:
+            self._status.refusal = self._divergence.refusal or self._other_refusal()
         node.restored()
 
     # -- repairs (cluster/repair) --------------------------------------------------------------------------------------
@@ -236,14 +247,14 @@ class StateLoader:
     def is_settled(self) -> bool:
         """Whether no snapshot is being written, and every entry that was applied can be read from the disk."""
         assert self._node is not None
-        return not self._snapshots.in_progress and self._node.raft.log.durable >= self._replica.machine.index
+        return not self._snapshots.in_progress and self._node.raft.log.durable >= self._machine.index
 
     async def replace_by_repair(self, snapshot: InstallSnapshot) -> Path:
         """Replace the paused state with another node's, replayed up to the same index. Raises StorageError.
 
         Returns the directory with the old snapshots.
         """
-        machine, node, opening = self._replica.machine, self._node, self._opening
+        machine, node, opening = self._machine, self._node, self._opening
         assert node is not None
         path = snapshot_path(opening.directory.snapshots, snapshot.last_index, snapshot.last_term)
         self._crash_point("repair-received")
@@ -268,7 +279,7 @@ class StateLoader:
         reloaded.machine.configuration = machine.configuration
         machine.replace_by(reloaded.machine)
         machine.digests.mark(machine.index)
-        self._replica.divergence.state_replaced()
+        self._divergence.state_replaced()
         return kept
 
     async def _read(self, first_index: int, last_index: int) -> list[Entry] | StorageError:

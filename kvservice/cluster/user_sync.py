@@ -22,9 +22,11 @@ import grpc
 
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.earlier_writes import EarlierWrites
+from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.node.commands.acl import ASK_AGAIN, AWAIT_USERS
 from kvservice.node.commands.other_nodes import EARLIER_WRITES_SECONDS_MAX, MEMBER_SECONDS
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Reply
 
 TOPIC: Final = "users"
@@ -40,9 +42,19 @@ REPEAT_SECONDS: Final = 0.02
 class UserSync:
     """Implements ``await_nodes`` and ``check_members`` of ``OtherMembers``, and answers the other members."""
 
-    def __init__(self, replica: Replica, members: Members, peers: PeerPlane) -> None:
-        self._replica = replica
-        self._node = replica.this_node
+    def __init__(
+        self,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        timers: Timers,
+        earlier_writes: EarlierWrites,
+        members: Members,
+        peers: PeerPlane,
+    ) -> None:
+        self._status = status
+        self._timers = timers
+        self._earlier_writes = earlier_writes
+        self._node = this_node
         self._members = members
         self._peers = peers
         self._tasks: set[asyncio.Task[None]] = set()
@@ -71,7 +83,7 @@ class UserSync:
         task.add_done_callback(self._tasks.discard)
 
     async def _await_all_shards(self, revision: int) -> bool:
-        now = self._replica.timers.now
+        now = self._timers.now
         shard_map = self._node.shard_map
         # This gives up before a node does, because that node would then report that it waits for nothing.
         until_s = now() + EARLIER_WRITES_SECONDS_MAX - 3 * SHARD_SECONDS
@@ -118,14 +130,14 @@ class UserSync:
     def _may_leave_out(self, who: str | int, revision: int) -> bool:
         """Return whether a silent member or shard is not waited for."""
         # Without a revision, it has just answered a CLIENT command. While writes are slowed, it may only be slow.
-        return revision > 0 and who not in self._with_writes and not self._replica.status.slows_writes
+        return revision > 0 and who not in self._with_writes and not self._status.slows_writes
 
     async def _asked(self, revision: bytes) -> bytes:
         return b"" if await self._check_this_node(int.from_bytes(revision[:8])) else ASK_AGAIN
 
     async def _check_this_node(self, revision: int) -> bool:
         """Wait a short time for a revision and then for the earlier writes; return False if more time would help."""
-        status, earlier_writes = self._replica.status, self._replica.earlier_writes
+        status, earlier_writes = self._status, self._earlier_writes
         have_ended = asyncio.Event()
         with suppress(TimeoutError):
             async with asyncio.timeout(WRITES_SECONDS if status.slows_writes else MEMBER_SECONDS):

@@ -9,17 +9,22 @@ from __future__ import annotations
 from kvservice.cluster.errors import Removed
 from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Member, Members
-from kvservice.dispatch.divergence import Agreement
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.divergence import Agreement, Divergence
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.node.components import MemberView, PeerView, Sighting
 from kvservice.node.starting import StartingNode
+from kvservice.state_machine.machine import Machine
 
 
 class GroupView:
     """The cluster as one node sees it."""
 
-    def __init__(self, replica: Replica, members: Members, liveness: PeerLiveness) -> None:
-        self._replica = replica
+    def __init__(
+        self, machine: Machine, status: ReplicaStatus, divergence: Divergence, members: Members, liveness: PeerLiveness
+    ) -> None:
+        self._machine = machine
+        self._status = status
+        self._divergence = divergence
         self._members = members
         self._liveness = liveness
         self._views: tuple[object, list[MemberView]] = None, []
@@ -33,7 +38,7 @@ class GroupView:
     @property
     def role(self) -> str:
         """The node's role: leader, follower, candidate or learner."""
-        node = self._replica.node
+        node = self._status.node
         if self._members.is_learner:
             return "learner"
         return "follower" if isinstance(node, StartingNode) else node.raft.role.value
@@ -41,42 +46,42 @@ class GroupView:
     @property
     def is_quarantined(self) -> bool:
         """Whether the node may have lost acknowledged entries, and does not vote until it has caught up."""
-        return self._replica.node.is_quarantined
+        return self._status.node.is_quarantined
 
     @property
     def is_removed(self) -> bool:
         """Whether the node is no longer a member, and refuses data commands."""
-        return isinstance(self._replica.status.refusal, Removed)
+        return isinstance(self._status.refusal, Removed)
 
     @property
     def is_master(self) -> bool:
         """Whether clients that look for a writable node should use this one: it is not removed, cut off or diverged."""
-        return not self.is_removed and not self._replica.status.is_cut_off and self._replica.divergence.refusal is None
+        return not self.is_removed and not self._status.is_cut_off and self._divergence.refusal is None
 
     @property
     def durable_index(self) -> int:
         """Index of the last entry that is on this node's own disk."""
-        node = self._replica.node
+        node = self._status.node
         return 0 if isinstance(node, StartingNode) else node.raft.log.durable
 
     @property
     def agreement(self) -> str:
         """The result of comparing digests with all peers: equal, diverged or unknown. Unknown on a removed node."""
-        return Agreement.UNKNOWN.value if self.is_removed else self._replica.divergence.agreement.value
+        return Agreement.UNKNOWN.value if self.is_removed else self._divergence.agreement.value
 
     def agreement_with(self, name: str) -> str:
         """The result of comparing digests with one member: equal, diverged or unknown."""
-        return self._replica.divergence.with_peer(name).agreement.value
+        return self._divergence.with_peer(name).agreement.value
 
     @property
     def checkpoint(self) -> tuple[int, int] | None:
         """Index and digest of the newest checkpoint that is sent to peers."""
-        return self._replica.machine.digests.checkpoint()
+        return self._machine.digests.checkpoint()
 
     @property
     def requests_remembered(self) -> int:
         """The number of replies kept for request-id deduplication."""
-        return len(self._replica.machine.request_ids)
+        return len(self._machine.request_ids)
 
     def members(self) -> list[MemberView]:
         """Return every member, voters first; this node alone before any are known."""
@@ -92,7 +97,7 @@ class GroupView:
 
     def sighting(self, name: str) -> Sighting:
         """Return this node's own view of another member's liveness and progress."""
-        node = self._replica.node
+        node = self._status.node
         if isinstance(node, StartingNode):
             return Sighting(False, 0)
         seen = self._liveness.sighting(name)
@@ -106,11 +111,11 @@ class GroupView:
 
     def peers(self) -> list[PeerView]:
         """Return the replication progress of the other members, sorted by name; empty except on the leader."""
-        node = self._replica.node
+        node = self._status.node
         if isinstance(node, StartingNode) or not node.is_leader:
             return []
         last_index = node.last_index
-        divergence = self._replica.divergence
+        divergence = self._divergence
         return [
             PeerView(
                 name,

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 from kvservice.cluster.members import Members
 from kvservice.commands.internal.settings import VOTER_MEMORY
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import Reply
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.voter_memory import VoterMemoryTable
 from replication.feature_level import LEVEL_8
 
@@ -20,11 +22,11 @@ from replication.feature_level import LEVEL_8
 class VoterMemory:
     """The voters' memory limits, as one node knows them."""
 
-    def __init__(self, replica: Replica, members: Members) -> None:
-        self._replica = replica
-        self._node = replica.this_node
+    def __init__(self, machine: Machine, this_node: ThisNode, client: InternalClient, members: Members) -> None:
+        self._client = client
+        self._node = this_node
         self._members = members
-        self._table = replica.machine.tables.of(VoterMemoryTable)
+        self._table = machine.tables.of(VoterMemoryTable)
         self._is_asked = False
 
     def check(self) -> None:
@@ -40,7 +42,7 @@ class VoterMemory:
         if is_due and not self._is_asked and node.consensus.is_leader and node.machine.level >= LEVEL_8:
             self._is_asked = True
             words = [word for name, limit_bytes in limits.items() for word in (name.encode(), b"%d" % limit_bytes)]
-            self._replica.client.ask(0, [[VOTER_MEMORY, *words]], self._answered)
+            self._client.ask(0, [[VOTER_MEMORY, *words]], self._answered)
 
     def _limit_of(self, name: str) -> int:
         if name == self._members.name:

@@ -20,8 +20,11 @@ from kvservice.cluster.group import Repairs
 from kvservice.cluster.liveness import SILENT_SECONDS
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.lag import NodesWithIndexes
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.lag import Lag, NodesWithIndexes
+from kvservice.dispatch.leader.throttle import Throttle
+from kvservice.dispatch.pauses import Pauses
+from kvservice.dispatch.slicing.indexing import Indexing
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.health.alarms import Alarms
 from kvservice.health.answers import (
     Activity,
@@ -47,9 +50,11 @@ from kvservice.health.traffic import NO_TRAFFIC, growth
 from kvservice.node.cluster_shape import endpoint_of
 from kvservice.node.health import NodeHealth
 from kvservice.node.shard_summary import summary_of
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.settings.values import HostPort
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.backups import BackupTable
 from kvservice.state_machine.tables.imports import ImportTable
 from persistence.disk import Disk
@@ -68,28 +73,34 @@ class Vitals:
 
     def __init__(
         self,
-        replica: Replica,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        pauses: Pauses,
+        throttle: Throttle,
+        lag: Lag,
+        indexing: Indexing,
         health: NodeHealth,
         members: Members,
         peers: PeerPlane,
-        lag: LoopLag,
+        loop_lag: LoopLag,
         snapshots: Path,
         disk: Disk,
         repairs: Callable[[], Repairs | None],
     ) -> None:
-        node = self._node = replica.this_node
+        node = self._node = this_node
         self.members = members
         self._supervisor = supervisor_of(members.name, os.environ)
         self._unit = unit_of(os.environ)
         self.roster = Roster(members.name, node.started_s, peers.liveness.is_up)
         self.repairs = repairs
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
-        self._meter = ProgressMeter(replica, members, peers)
-        self._lag = replica.lag
-        self.throttle = replica.throttle
+        self._meter = ProgressMeter(machine, this_node, status, pauses, throttle, lag, members, peers)
+        self._lag = lag
+        self.throttle = throttle
         self._reasons_to_avoid: list[str] = []
         self._reporter = Reporter(
-            node, health, members, self._meter, lag, replica.indexing, lambda: peers.is_open, self._repair_obstacle
+            node, health, members, self._meter, loop_lag, indexing, lambda: peers.is_open, self._repair_obstacle
         )
         self._inspection = Inspection(node, members, peers, snapshots, disk)
         self._survey = Survey(node.machine)

@@ -11,11 +11,16 @@ from typing import Final
 
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.lag import Lag
+from kvservice.dispatch.leader.throttle import Throttle
+from kvservice.dispatch.pauses import Pauses
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Busy
 from kvservice.health.report import NOT_WAITING, Progress
 from kvservice.node.starting import StartingNode
+from kvservice.node.this_node import ThisNode
 from kvservice.settings.printable import printable
+from kvservice.state_machine.machine import Machine
 
 STALL_ALARM_MS: Final = 7000
 """A leader that knows no cause takes writes for longer (cluster/fitness), but its clients have timed out by now."""
@@ -32,18 +37,33 @@ _PATH: Final = re.compile(r"""(?<=: )(['"]).*\1|(?<!\w)/\S+""")
 class ProgressMeter:
     """Reads the progress of one node from memory."""
 
-    def __init__(self, replica: Replica, members: Members, peers: PeerPlane) -> None:
-        self._replica = replica
+    def __init__(
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        pauses: Pauses,
+        throttle: Throttle,
+        lag: Lag,
+        members: Members,
+        peers: PeerPlane,
+    ) -> None:
+        self._machine = machine
+        self._this_node = this_node
+        self._status = status
+        self._pauses = pauses
+        self._throttle = throttle
+        self._lag = lag
         self._members = members
         self._peers = peers
 
     def measure(self) -> Progress:
         """Return what the node is waiting for."""
-        node = self._replica.node
+        node = self._status.node
         if isinstance(node, StartingNode):
             return NOT_WAITING
-        self._replica.lag.measure()
-        this_node, lag_s = self._replica.this_node, self._replica.lag.lag_ms // 1000
+        self._lag.measure()
+        this_node, lag_s = self._this_node, self._lag.lag_ms // 1000
         is_sending = node.is_leader and node.commit_age_ms - node.progress_age_ms >= LARGE_WRITE_MS
         return Progress(
             sync_age_s=node.syncs.age_ms // 1000,
@@ -55,7 +75,7 @@ class ProgressMeter:
             commit_age_s=node.commit_age_ms // 1000,
             is_stalled=node.is_stalled or (node.is_leader and node.progress_age_ms >= STALL_ALARM_MS),
             lag_s=lag_s,
-            writes_slowed_for=self._replica.throttle.slowed_for,
+            writes_slowed_for=self._throttle.slowed_for,
             blocked_by=LARGE_WRITE if is_sending else self._blocked_by(lag_s),
             clock_off_s=round(node.log_time.off_ms() / 1000),
             log_ahead_s=node.log_time.ahead_ms // 1000 if node.is_leader else 0,
@@ -70,15 +90,14 @@ class ProgressMeter:
         return [name for name in self._members.configuration.members if name != self._members.name]
 
     def _blocked_by(self, lag_s: int) -> str:
-        replica = self._replica
-        if isinstance(replica.status.refusal, Busy):
+        if isinstance(self._status.refusal, Busy):
             return SCRIPT
-        if lag_s and replica.machine.is_paused and replica.node.is_leader:
+        if lag_s and self._machine.is_paused and self._status.node.is_leader:
             return LONG_COMMAND
-        return CLIENT_PAUSE if replica.pauses.is_client_pause else ""
+        return CLIENT_PAUSE if self._pauses.is_client_pause else ""
 
     def _link_error(self, name: str) -> str:
-        if problem := self._peers.peers.problem_with(name, is_leader=name == self._replica.node.leader_id):
+        if problem := self._peers.peers.problem_with(name, is_leader=name == self._status.node.leader_id):
             return public_error(problem)
         return "" if self._peers.liveness.is_up(name) else "nothing arrives from it"
 

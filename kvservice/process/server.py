@@ -224,13 +224,15 @@ class Server:
         self.machine, self.replica, self.connections = parts.machine, parts.replica, parts.connections
         replica, node, members = parts.replica, parts.this_node, parts.members
         self.limit_watch = LimitWatch(node)
-        self.changed_settings = ChangedSettings(replica, record, lambda write: loop.run_in_executor(None, write))
+        self.changed_settings = ChangedSettings(
+            replica.config, replica.this_node, replica.timers, record, lambda write: loop.run_in_executor(None, write)
+        )
         self.connections.node_commands.scripts.start()
         node.on_config_changed.append(self._config_changed)
         self.listener = Listener(self.connections, loop)
         self.lag = LoopLag()
         self.housekeeping = Housekeeping(parts, self.listener, self.lag, loop)
-        rules = LocalOnly(replica) if is_local_only(config) else None
+        rules = LocalOnly(replica.config, replica.this_node, replica.status) if is_local_only(config) else None
         self.peers = peers = PeerPlane(
             config, node.budget, members, directory.snapshots, disk, directory.salt.hex(), platform.incarnation, rules
         )
@@ -240,28 +242,56 @@ class Server:
         peers.on_claimed = claims.received
         node.find_redis_files = self._find_redis_files
         node.fixed_lastsave_s = max(existing_files(self._redis_files).values(), default=0)
-        view = GroupView(replica, members, peers.liveness)
-        users = UserSync(replica, members, peers)
+        view = GroupView(replica.machine, replica.status, replica.divergence, members, peers.liveness)
+        users = UserSync(replica.this_node, replica.status, replica.timers, replica.earlier_writes, members, peers)
         requests = ClientRequests(members, peers, self.connections.node_commands.run_for_peer)
-        self.vitals = vitals = Vitals(replica, self, members, peers, self.lag, directory.snapshots, disk, self._repairs)
+        self.vitals = vitals = Vitals(
+            replica.machine,
+            replica.this_node,
+            replica.status,
+            replica.pauses,
+            replica.throttle,
+            replica.lag,
+            replica.indexing,
+            self,
+            members,
+            peers,
+            self.lag,
+            directory.snapshots,
+            disk,
+            self._repairs,
+        )
         self.planes = Planes(self.connections, self, members, self.lag, vitals)
         parts.stats.loop_counts, parts.stats.peer_traffic = LoopMeter(loop).read, peers.traffic
         self.group: RaftGroup = RaftGroup(
             config,
             directory,
             disk,
-            replica,
+            replica.machine,
+            replica.this_node,
+            replica.status,
+            replica.client,
+            replica.runner,
+            replica.router,
+            replica.forwarder,
+            replica.room,
+            replica.lag,
+            replica.divergence,
+            replica.attach_node,
             members,
             peers,
             claims,
             loop,
+            new_containment=parts.new_containment,
+            new_fitness=parts.new_fitness,
+            new_forwarded_stream=parts.new_forwarded_stream,
             wall_clock_ms=platform.wall_clock_ms,
             crash_point=crash_point,
             on_failed=self._disk_failed,
             on_failed_duty=platform.on_failed_duty,
             shard_refusal=lambda: self.shards.refusal,
         )
-        self.shards: Shards = Shards(replica, peers.shard_streams, crash_point, platform.on_failed_duty)
+        self.shards: Shards = parts.new_shards(peers.shard_streams, crash_point)
         peers.shard_streams.accept = self.shards.links.accept
         self.shards.links.on_claimed = lambda cluster_id, sender: claims.received(Claim(cluster_id, sender, ""))
         self.shards.links.refusal_of_newcomer = rules.refusal_of_newcomer if rules is not None else lambda: ""
@@ -275,7 +305,16 @@ class Server:
             roster.has_serving_member,
         )
         parts.join(group=view, members=others, shards=self.shards.others)
-        self.user_files = UserFiles(replica, record, lambda: not self.reasons_not_ready(), platform.on_failed_duty)
+        self.user_files = UserFiles(
+            replica.config,
+            replica.table,
+            replica.machine,
+            replica.this_node,
+            replica.status,
+            record,
+            lambda: not self.reasons_not_ready(),
+            platform.on_failed_duty,
+        )
 
     def _find_redis_files(self, then: Callable[[Mapping[Path, int]], None]) -> None:
         search = asyncio.get_running_loop().run_in_executor(None, existing_files, self._redis_files)

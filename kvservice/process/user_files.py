@@ -32,7 +32,7 @@ import msgspec
 
 from kvservice.cluster.settings_record import SettingsRecord
 from kvservice.commands.internal.users import ALWAYS, DEFAULT_USER, IF_NEW, USER, USERS
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import CommitTimeout, RedanError, RequestError
 from kvservice.node.acl.file import BadUserFile, FileUsers, file_text, read_users, readable, user_of
 from kvservice.node.acl.required import Required
@@ -40,11 +40,14 @@ from kvservice.node.acl.rules import User
 from kvservice.node.acl.users import DEFAULT, DEFAULT_RULES
 from kvservice.node.duties import OnFailure
 from kvservice.node.shared_password import shares_password
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.process.password_settings import PasswordSettings
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.security.admin_reset import ResetRequest, read_requests
+from kvservice.settings.config import Config
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.shard_plan import HOME
 from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
 from persistence.data_dir import USERS_COPY
@@ -84,19 +87,31 @@ class UserFiles:
     """Keeps the users of one node and its files in step."""
 
     def __init__(
-        self, replica: Replica, record: SettingsRecord, is_ready: Callable[[], bool], on_failed_duty: OnFailure
+        self,
+        config: Config,
+        table: CommandTable,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        record: SettingsRecord,
+        is_ready: Callable[[], bool],
+        on_failed_duty: OnFailure,
     ) -> None:
         """Read both files, before anything listens. Raise BadUserFile. Blocks on files."""
-        self._replica = replica
+        self._config = config
+        self._command_table = table
+        self._machine = machine
+        self._this_node = this_node
+        self._status = status
         self._record = record
         self._is_new = record.is_new
         self._is_ready = is_ready
         self._on_failed_duty = on_failed_duty
-        self._permissions = permissions = replica.this_node.permissions
-        self._table = replica.machine.tables.of(UserTable)
-        self._aclfile = replica.config.aclfile
-        self._read_users = partial(read_users, replica.table, pubsub_default=replica.config.acl_pubsub_default)
-        self._path = replica.config.data_dir / USERS_COPY
+        self._permissions = permissions = this_node.permissions
+        self._table = machine.tables.of(UserTable)
+        self._aclfile = config.aclfile
+        self._read_users = partial(read_users, table, pubsub_default=config.acl_pubsub_default)
+        self._path = config.data_dir / USERS_COPY
         self._kept = _read_kept(self._path)
         self._seen = self._kept.seen
         self._has_caught_up = False
@@ -112,20 +127,20 @@ class UserFiles:
         permissions.use(self._kept.rules, self._kept.revision, self._kept.required)
         permissions.on_revision[self._changed.set] = None
         permissions.has_caught_up = self._is_caught_up
-        permissions.follows_leader = lambda: not (replica.status.node.leader_id is None or replica.status.is_cut_off)
+        permissions.follows_leader = lambda: not (status.node.leader_id is None or status.is_cut_off)
         if self._aclfile is not None:
             permissions.file = self
             users = self._read_users(self._aclfile, takes_damaged=True)
         else:
-            lines = replica.config.acl_users.split("\n")
-            users = FileUsers.of(replica.table, lines, "acl_users", replica.config.acl_pubsub_default)
+            lines = config.acl_users.split("\n")
+            users = FileUsers.of(table, lines, "acl_users", config.acl_pubsub_default)
             # CONFIG REWRITE writes this line unasked, so it replaces only users that came from a file.
             if users.full == ONLY_DEFAULT and not self._seen:
                 users = FileUsers({}, {}, {})
             elif users.at_level_5 == ONLY_DEFAULT and not self._seen:
                 self._seen = fingerprint(users.at_level_5)
         self._in_file = users
-        self._passwords = PasswordSettings(replica.this_node, record, users.full, self._commit)
+        self._passwords = PasswordSettings(this_node, record, users.full, self._commit)
         self._compare_with_last_start(users)
         record.write()
 
@@ -163,7 +178,7 @@ class UserFiles:
                 self._permissions.use(self._at_start.full, 0, b"")
 
     def _has_joined(self) -> bool:
-        return self._record.has_joined or self._replica.config.shard != HOME
+        return self._record.has_joined or self._config.shard != HOME
 
     def start(self) -> None:
         """Start maintaining the copy, and watching the aclfile and the requests of `redan reset-admin`."""
@@ -195,7 +210,7 @@ class UserFiles:
     async def _change(self, command: Args) -> int:
         """Commit a command that changes users, and return its reply. Raise RedanError."""
         answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
-        self._replica.this_node.shards.change_shared(command, answer.put_nowait)
+        self._this_node.shards.change_shared(command, answer.put_nowait)
         [reply] = await answer.get()
         if isinstance(reply, ErrorReply):
             raise reply.cause
@@ -211,7 +226,7 @@ class UserFiles:
 
     async def _until_everywhere(self) -> None:
         is_everywhere = asyncio.Event()
-        self._replica.this_node.members.await_nodes(self._permissions.revision, lambda _ended: is_everywhere.set())
+        self._this_node.members.await_nodes(self._permissions.revision, lambda _ended: is_everywhere.set())
         await is_everywhere.wait()
 
     async def _give_first_password(self) -> None:
@@ -228,7 +243,7 @@ class UserFiles:
             # A changed aclfile or password would undo a reset, so they go first.
             if not self._is_ready() or self._at_start is not None or self._permissions.awaits_settings(DEFAULT):
                 continue
-            requests = await asyncio.to_thread(read_requests, self._replica.config.data_dir)
+            requests = await asyncio.to_thread(read_requests, self._config.data_dir)
             done.intersection_update(requests)
             for request in requests:
                 try:
@@ -240,10 +255,10 @@ class UserFiles:
 
     async def _reset(self, request: ResetRequest) -> bool:
         """Return whether the user was reset; not if another change of it came first. Raise RedanError."""
-        rules = user_of(self._replica.table, [b"on", b"#" + request.password_hash, b"~*", b"&*", b"+@all"]).text()
+        rules = user_of(self._command_table, [b"on", b"#" + request.password_hash, b"~*", b"&*", b"+@all"]).text()
         permissions = self._permissions
         command = [USER, request.user, permissions.rules_of(request.user), rules]
-        if request.user == DEFAULT and permissions.required.is_on and shares_password(self._replica.this_node):
+        if request.user == DEFAULT and permissions.required.is_on and shares_password(self._this_node):
             command = [DEFAULT_USER, *command[2:], permissions.stored_required, Required(is_on=True).encode()]
         if not await self._change(command):
             return False
@@ -255,7 +270,7 @@ class UserFiles:
     # -- the node's copy -----------------------------------------------------------------------------------------------
 
     def _is_caught_up(self) -> bool:
-        self._has_caught_up = self._has_caught_up or (self._is_ready() and self._replica.node.lag_entries == 0)
+        self._has_caught_up = self._has_caught_up or (self._is_ready() and self._status.node.lag_entries == 0)
         return self._has_caught_up
 
     async def _forget_lost_copy(self) -> None:
@@ -310,7 +325,7 @@ class UserFiles:
             self._at_start = None
             await asyncio.to_thread(self._record.write)
         # If a password moves between the setting and the file, its new place comes first.
-        if self._replica.config.requirepass:
+        if self._config.requirepass:
             await self._passwords.apply_changed()
         if self._at_start is not None:
             await self._load_users(self._at_start, IF_NEW)
@@ -367,8 +382,8 @@ class UserFiles:
 
     async def _propose(self, users: Rules, when: bytes) -> None:
         """Make these the users of the cluster, and wait until this node has them. Raise RedanError."""
-        if (level := self._replica.machine.level) < NEWEST_LEVEL:
-            await asyncio.to_thread(_check_level, self._replica.table, users, level)
+        if (level := self._machine.level) < NEWEST_LEVEL:
+            await asyncio.to_thread(_check_level, self._command_table, users, level)
         await self._passwords.keep_login(users)
         revision = await self._change([USERS, when, *(word for user in users.items() for word in user)])
         await _until_applied(lambda: self._table.revision >= revision)
@@ -411,7 +426,7 @@ class UserFiles:
         await self._until_everywhere()
 
     async def _save(self, path: Path) -> None:
-        users = await asyncio.to_thread(readable, self._replica.table, dict(self._permissions.rules))
+        users = await asyncio.to_thread(readable, self._command_table, dict(self._permissions.rules))
         text = file_text(users)
         try:
             text.decode()  # the next start would refuse the file

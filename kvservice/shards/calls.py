@@ -11,15 +11,17 @@ from functools import partial
 
 from msgspec import msgpack
 
-from kvservice.dispatch.internal_client import OnReplies
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.internal_client import InternalClient, OnReplies
 from kvservice.dispatch.replies_for_peers import encode_for_peer
 from kvservice.errors import OutcomeUnknownError, ShardUnreachable
+from kvservice.node.shard_map import ShardMap
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies
 from kvservice.protocol.table import Args
+from kvservice.settings.config import Config
 from kvservice.shards.link import ANSWER, CALL, Link
 from kvservice.shards.links import Links
+from kvservice.state_machine.machine import Machine
 
 _decode_call = msgpack.Decoder(tuple[int, int, list[list[bytes]]]).decode
 _decode_answer = msgpack.Decoder(tuple[int, bytes]).decode
@@ -28,8 +30,13 @@ _decode_answer = msgpack.Decoder(tuple[int, bytes]).decode
 class Calls:
     """The calls of this node to other shards, and theirs to this one."""
 
-    def __init__(self, replica: Replica, links: Links) -> None:
-        self._replica = replica
+    def __init__(
+        self, config: Config, machine: Machine, shard_map: ShardMap, client: InternalClient, links: Links
+    ) -> None:
+        self._config = config
+        self._machine = machine
+        self._shard_map = shard_map
+        self._client = client
         self._links = links
         self._last_number = 0
         self._waiting: dict[Link, dict[int, tuple[int, OnReplies]]] = {}
@@ -39,12 +46,12 @@ class Calls:
 
     def ask(self, shard: int, db: int, commands: list[Args], answered: OnReplies) -> None:
         """Submit commands to a shard, and call ``answered`` once with all their replies, possibly at once."""
-        if shard == self._replica.config.shard:
-            self._replica.client.ask(db, commands, answered)
+        if shard == self._config.shard:
+            self._client.ask(db, commands, answered)
             return
         link = self._links.to(shard)
         if link is None:
-            problem = self._replica.this_node.shard_map.problems.get(shard, "there is no link to it")
+            problem = self._shard_map.problems.get(shard, "there is no link to it")
             answered([ErrorReply(ShardUnreachable(f"shard {shard} cannot be reached: {problem}"))] * len(commands))
             return
         if link not in self._waiting:
@@ -74,8 +81,8 @@ class Calls:
         def answer(replies: list[Reply]) -> None:
             link.send(ANSWER, msgpack.encode((number, encode_for_peer(replies, link.name))))
 
-        if 0 <= db < len(self._replica.machine.databases):
-            self._replica.client.ask(db, [*commands], answer)
+        if 0 <= db < len(self._machine.databases):
+            self._client.ask(db, [*commands], answer)
         else:
-            refusal = ShardUnreachable(f"shard {self._replica.config.shard} has no database {db}")
+            refusal = ShardUnreachable(f"shard {self._config.shard} has no database {db}")
             answer([ErrorReply(refusal)] * len(commands))

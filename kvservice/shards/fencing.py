@@ -18,11 +18,15 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.internal.shard_copies import ADOPT
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import ShardUnreachable
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Reply
+from kvservice.settings.config import Config
 from kvservice.shards.link import Link
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.shard_plan import Plan
 
 START_TICKS_MAX: Final = 50
@@ -38,10 +42,15 @@ class ShardUnconfirmed(ShardUnreachable):
 class Fencing:
     """What one node knows about a replacement of its shard."""
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
-        self._map = replica.this_node.shard_map
-        self._number = replica.config.shard
+    def __init__(
+        self, config: Config, machine: Machine, this_node: ThisNode, status: ReplicaStatus, client: InternalClient
+    ) -> None:
+        self._machine = machine
+        self._this_node = this_node
+        self._status = status
+        self._client = client
+        self._map = this_node.shard_map
+        self._number = config.shard
         self._newer: Plan | None = None
         """The newest plan that another shard has shown, and that names another cluster in the place of this one."""
         self._untried: set[int] = set()
@@ -70,10 +79,10 @@ class Fencing:
     def is_confirmed(self) -> bool:
         """Whether this node knows that its shard had not been replaced at some moment since the node started."""
         if not self._is_confirmed:
-            replica, node = self._replica, self._replica.node
+            node = self._status.node
             # A node that lags may not have the plan with the other shards yet.
-            is_up_to_date = replica.machine.term == node.term and node.lag_entries == 0
-            self._is_confirmed = replica.this_node.members.is_any_serving() or (
+            is_up_to_date = self._machine.term == node.term and node.lag_entries == 0
+            self._is_confirmed = self._this_node.members.is_any_serving() or (
                 is_up_to_date and not self._other_owners()
             )
         return self._is_confirmed
@@ -99,7 +108,7 @@ class Fencing:
         own, theirs = plan.shard(self._number), plan.shard(link.shard)
         if known is None or plan.version <= known.version or theirs is None or theirs.cluster_id != link.cluster_id:
             return
-        if own is not None and own.cluster_id != self._replica.this_node.group.cluster_id:
+        if own is not None and own.cluster_id != self._this_node.group.cluster_id:
             self._newer = plan
             text = f"the cluster {own.cluster_id} has replaced this one as shard {self._number}; stop this node"
             log.warning(Event.SHARD_UNREACHABLE, shard=link.shard, text=text)
@@ -108,9 +117,9 @@ class Fencing:
         """On the leader, write the newer plan into the log."""
         self._ticks += 1
         plan, newer = self._map.plan, self._newer
-        if plan and newer and self.is_replaced and self._replica.node.is_leader and not self._is_writing:
+        if plan and newer and self.is_replaced and self._status.node.is_leader and not self._is_writing:
             self._is_writing = True
-            self._replica.client.ask(0, [[ADOPT, b"%d" % plan.version, newer.encode()]], self._written)
+            self._client.ask(0, [[ADOPT, b"%d" % plan.version, newer.encode()]], self._written)
 
     def _written(self, _replies: list[Reply]) -> None:
         self._is_writing = False

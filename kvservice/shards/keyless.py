@@ -23,13 +23,15 @@ from typing import Any, Final
 from kvservice.commands.generic.scan import SCAN_OWNED
 from kvservice.commands.internal.request_ids import COMMAND_AT, ONCE
 from kvservice.commands.internal.shard_plans import READ
+from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.subscriber_counts import MERGED
 from kvservice.errors import OutcomeUnknownError, RequestError
 from kvservice.node.shard_map import ShardMap
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.shards.relay import Relay
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.shard_plan import HOME, Plan, ShardState
 from kvservice.state_machine.slot_check import refusal_during_moves
 
@@ -54,14 +56,16 @@ ALL_SHARDS: Final = frozenset({*COMBINED, *MERGED, *FIRST_FOUND, *WRITES})
 class KeylessCommands:
     """Decides which shards a command without keys goes to."""
 
-    def __init__(self, relay: Relay) -> None:
+    def __init__(self, table: CommandTable, machine: Machine, client: InternalClient, relay: Relay) -> None:
+        self._machine = machine
+        self._client = client
         self._relay = relay
-        self._table = relay.replica.table
+        self._table = table
         self._draws = 0
 
     def start_of(self, session: Session, spec: CommandSpec, args: Args) -> Callable[[], Pending] | None:
         """Return what starts an admitted command without keys; None if it is about this shard only."""
-        if self._name_of(spec, args) in OF_LIBRARIES and not self._relay.replica.machine.shards.has_slots:
+        if self._name_of(spec, args) in OF_LIBRARIES and not self._machine.shards.has_slots:
             return partial(self._ask_home, session, args)
         return self.start_of_all(session, spec, args)
 
@@ -90,13 +94,18 @@ class KeylessCommands:
 
     def _ask_all(self, session: Session, name: str, args: Args) -> Pending:
         self._draws += name == "randomkey"
-        return _InTurn(self._relay, session, name, args, self._draws if name == "randomkey" else 0).pending
+        return _InTurn(
+            self._client, self._relay, session, name, args, self._draws if name == "randomkey" else 0
+        ).pending
 
 
 class _InTurn:
     """One command on its way through all shards."""
 
-    def __init__(self, relay: Relay, session: Session, name: str, args: Args, first: int) -> None:
+    def __init__(
+        self, client: InternalClient, relay: Relay, session: Session, name: str, args: Args, first: int
+    ) -> None:
+        self._client = client
         self._relay, self._session, self._name, self._args, self._first = relay, session, name, args, first
         self._plan: Plan | None = None
         self._shards: list[int] = []
@@ -119,7 +128,7 @@ class _InTurn:
                 then(Plan.decode(reply) if isinstance(reply, bytes) else None)
 
         # The client's user may have no right to this.
-        caller = self._relay.replica.client.new_session(0)
+        caller = self._client.new_session(0)
         caller.due_s, caller.is_stale = self._session.due_s, False if self._name in WRITES else self._session.is_stale
         self._relay.round_on(HOME, caller, [READ], answered).send()
 

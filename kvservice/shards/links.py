@@ -19,10 +19,13 @@ from zlib import crc32
 from msgspec import msgpack
 
 from kvservice.commands.internal.shard_plans import NOT_PREPARED, REGISTER
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import Busy
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.settings.config import Config
 from kvservice.shards.link import GREETING, PING, REFUSAL, REPLACED, Greeting, Link
 from kvservice.shards.transport import Stream, Transport
 from kvservice.state_machine.shard_plan import HOME, ShardState
@@ -64,12 +67,23 @@ class Links:
     """The links of one node."""
 
     def __init__(
-        self, replica: Replica, transport: Transport, on_replaced: Handler, waits_for_links: Callable[[], bool]
+        self,
+        config: Config,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        timers: Timers,
+        client: InternalClient,
+        transport: Transport,
+        on_replaced: Handler,
+        waits_for_links: Callable[[], bool],
     ) -> None:
-        self._replica = replica
-        self._node = replica.this_node
-        self._map = replica.this_node.shard_map
-        self._number = replica.config.shard
+        self._config = config
+        self._status = status
+        self._timers = timers
+        self._client = client
+        self._node = this_node
+        self._map = this_node.shard_map
+        self._number = config.shard
         self._transport = transport
         self._handlers: dict[int, Handler] = {}
         self._dialings: dict[int, _Dialing] = {}
@@ -120,7 +134,7 @@ class Links:
     @property
     def is_serving(self) -> bool:
         """Whether other shards can use this node. One that is busy with a script is no worse than the others."""
-        refusal = self._replica.status.refusal
+        refusal = self._status.refusal
         return refusal is None or isinstance(refusal, Busy)
 
     @property
@@ -165,7 +179,7 @@ class Links:
             self._map.problems.pop(number, None)
         for number in wanted:
             if number != self._number and self.is_running:
-                dialing = self._dialings.setdefault(number, _Dialing(crc32(self._replica.config.name.encode())))
+                dialing = self._dialings.setdefault(number, _Dialing(crc32(self._config.name.encode())))
                 if dialing.link is None:
                     self._dial(number, dialing)
 
@@ -234,7 +248,7 @@ class Links:
         report = self._map.reports.get(number)
         addresses = [member.peer_address for member in report.members] if report is not None else []
         addresses += shard.peer_addresses if shard is not None else ()
-        addresses += map(str, self._replica.config.home if number == HOME else ())
+        addresses += map(str, self._config.home if number == HOME else ())
         addresses = sorted(set(filter(None, addresses)))
         if not addresses:
             self._map.lost(number, "it has no address")
@@ -246,10 +260,8 @@ class Links:
         link = dialing.link = Link(self._received, partial(self._dialed_ended, dialing), is_inbound=False)
         link.shard, link.cluster_id = number, "" if shard is None else shard.cluster_id
         link.stream = self._transport.dial(dialing.address, link)
-        own = self.own_addresses() if number == HOME and self._replica.node.is_leader else ()
-        greeting = Greeting(
-            self._number, self._node.group.cluster_id, self._replica.config.name, number, link.cluster_id, own
-        )
+        own = self.own_addresses() if number == HOME and self._status.node.is_leader else ()
+        greeting = Greeting(self._number, self._node.group.cluster_id, self._config.name, number, link.cluster_id, own)
         link.send(GREETING, msgpack.encode(greeting))
 
     def _answered(self, link: Link, greeting: Greeting) -> None:
@@ -280,7 +292,7 @@ class Links:
                 dialing.is_reported = True
                 log.warning(Event.SHARD_UNREACHABLE, shard=link.shard, address=dialing.address, text=reason)
         if dialing.preferred or not dialing.pause_ticks:
-            self._replica.timers.soon(partial(self._dial_again, link.shard, dialing))
+            self._timers.soon(partial(self._dial_again, link.shard, dialing))
 
     def _dial_again(self, number: int, dialing: _Dialing) -> None:
         if self.is_running and dialing.link is None and self._dialings.get(number) is dialing:
@@ -294,7 +306,7 @@ class Links:
         link.stream = stream
         self._accepted.append(link)
         # Not by ticks: a node without a plan has none, and any message would restart their count.
-        self._replica.timers.after(GREETING_SECONDS, lambda: None if link.is_open else link.close("not admitted"))
+        self._timers.after(GREETING_SECONDS, lambda: None if link.is_open else link.close("not admitted"))
         return link
 
     def _greeted(self, link: Link, greeting: Greeting) -> None:
@@ -317,13 +329,13 @@ class Links:
             self._registering.append(link)
             words = (str(greeting.number), greeting.cluster_id, *greeting.addresses)
             command = [*self.registration(greeting.number), *map(str.encode, words)]
-            self._replica.client.ask(0, [command], partial(self._registered, link))
+            self._client.ask(0, [command], partial(self._registered, link))
         else:
             text = f"the plan of shard {self._number} does not have the cluster {link.cluster_id} as shard {link.shard}"
             link.send(REFUSAL, text.encode())
 
     def _problem_with(self, greeting: Greeting) -> str:
-        name, cluster_id = self._replica.config.name, self._node.group.cluster_id
+        name, cluster_id = self._config.name, self._node.group.cluster_id
         if not self.is_running:
             return f"{name} starts or stops"
         may_be_any = greeting.expected_number == HOME and not greeting.expected_cluster_id
@@ -351,7 +363,7 @@ class Links:
     def _admit(self, link: Link) -> None:
         if link in self._registering:
             self._registering.remove(link)
-        name, node = self._replica.config.name, self._replica.node
+        name, node = self._config.name, self._status.node
         members = () if node.is_leader else self._node.group.members()
         leader_address = next((member.peer_address for member in members if member.name == node.leader_id), "")
         greeting = Greeting(self._number, self._node.group.cluster_id, name, leader_address=leader_address)

@@ -17,14 +17,16 @@ from itertools import compress, islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from kvservice.commands.internal.shard_moves import AGAIN, ASK, EARLY, FORGET, GIVE, PART, TAKEN
-from kvservice.dispatch.internal_client import OnReplies
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.internal_client import InternalClient, OnReplies
+from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.values import cost_of
 from kvservice.node.commands.shard_node import NODE
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.shard_plan import Plan
 from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.shards import Parcel, ShardTable, pack_slots
@@ -71,11 +73,23 @@ class Target(NamedTuple):
 class Mover:
     """Moves slots away while this node is the leader."""
 
-    def __init__(self, replica: Replica, call: CallShard, crash_point: Callable[[str], None] = no_crash) -> None:
+    def __init__(
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        timers: Timers,
+        client: InternalClient,
+        call: CallShard,
+        crash_point: Callable[[str], None] = no_crash,
+    ) -> None:
         self.waiting_for = ""
         """Why the move does not go on; empty if it does, or if there is nothing to move."""
-        self._replica = replica
-        self._timers = replica.timers
+        self._machine = machine
+        self._this_node = this_node
+        self._status = status
+        self._client = client
+        self._timers = timers
         self._call = call
         self._crash_point = crash_point
         self._attempt = 0
@@ -88,12 +102,12 @@ class Mover:
         self._retry_s = RETRY_SECONDS
         self._known: Target | None = None
         self._known_until_s = 0.0
-        self._table = table = replica.machine.tables.of(ShardTable)
+        self._table = table = machine.tables.of(ShardTable)
         table.on_change.append(self._wake)
         table.on_move.append(self._moved)
         table.on_part = partial(crash_point, "move-received")
         table.on_early = self._advance_time
-        replica.status.on_leader_change.append(self._leader_changed)
+        status.on_leader_change.append(self._leader_changed)
         self._wake()
 
     # -- when to act --------------------------------------------------------------------------------------------------
@@ -136,7 +150,7 @@ class Mover:
         self._later(ANSWER_SECONDS, partial(failed, "does not answer"))
         attempt = self._attempt
         if shard == self._table.number:
-            self._replica.client.ask(0, commands, answered)
+            self._client.ask(0, commands, answered)
         else:
             self._call(shard, commands, answered)
 
@@ -149,7 +163,7 @@ class Mover:
     def _show(self, reasons: dict[int, str]) -> None:
         self._reasons = reasons
         text = "; ".join(reasons[target] for target in sorted(reasons))
-        self.waiting_for = self._replica.this_node.shard_map.waiting = text
+        self.waiting_for = self._this_node.shard_map.waiting = text
 
     def _went_on(self, target: int) -> None:
         self._retry_s = RETRY_SECONDS
@@ -157,14 +171,14 @@ class Mover:
 
     def _step(self) -> None:
         """Do the next thing that the applied table asks for."""
-        replica, table = self._replica, self._table
+        table = self._table
         self._is_busy = False
-        if table.plan is None or not replica.status.node.is_leader:
+        if table.plan is None or not self._status.node.is_leader:
             self._show({})
-        elif replica.machine.is_paused:
+        elif self._machine.is_paused:
             self._is_busy = True
-            replica.machine.between_entries(partial(self._resume, self._attempt, self._step))
-        elif replica.status.refusal is not None:
+            self._machine.between_entries(partial(self._resume, self._attempt, self._step))
+        elif self._status.refusal is not None:
             self._later(RETRY_SECONDS, self._step)
         elif table.outbox is not None:
             self._send(table.outbox, 0)
@@ -184,7 +198,7 @@ class Mover:
         if known is not None and known.number == target and self._timers.now() < self._known_until_s:
             self._give(plan, leaving[target], known)
         else:
-            digests = self._replica.machine.tables.of(Scripts).digests()
+            digests = self._machine.tables.of(Scripts).digests()
             commands: list[Args] = [[ASK], [NODE], *([[b"SCRIPT", b"EXISTS", *digests]] if digests else [])]
             self._ask(target, target, commands, partial(self._asked, target, self._timers.wall_clock_ms(), digests))
 
@@ -208,11 +222,11 @@ class Mover:
 
     def _refusal(self, plan: Plan, target: Target, size_bytes: int) -> str:
         """Return why a parcel must not be given to a target now, or an empty string."""
-        machine, number = self._replica.machine, target.number
+        machine, number = self._machine, target.number
         # Under an older plan it would give the slots back.
         if target.goal_version < plan.goal_version:
             return f"shard {number} does not have the plan yet"
-        fsync, _databases = self._replica.this_node.weakest_settings()
+        fsync, _databases = self._this_node.weakest_settings()
         if fsync != "always" or target.fsync != b"always":
             return f"shards {self._table.number} and {number} both need fsync = always"
         if target.level != machine.tables.level:
@@ -225,7 +239,7 @@ class Mover:
 
     def _give(self, plan: Plan, leaving: bytes, target: Target) -> None:
         # A first parcel also carries functions, scripts and old request ids, so it makes only one slot wait.
-        slots, size_bytes = next_parcel(self._replica.machine.databases, leaving, SLOTS_MAX if target.has_slots else 1)
+        slots, size_bytes = next_parcel(self._machine.databases, leaving, SLOTS_MAX if target.has_slots else 1)
         if reason := self._refusal(plan, target, size_bytes):
             self._known = None
             self._wait(target.number, reason)
@@ -277,7 +291,7 @@ class Mover:
         self._crash_point("move-loaded" if self._table.owns(slots[0]) else "move-given")
 
     def _advance_time(self, stamp_ms: int) -> None:
-        node = self._replica.status.node
+        node = self._status.node
         if node.is_leader:
             cast("Node", node).log_time.seen(stamp_ms)
 

@@ -19,14 +19,17 @@ from msgspec import msgpack
 
 from kvservice.commands.internal.shard_moves import ASK
 from kvservice.commands.internal.shard_plans import COPY, DONE, REGISTER, REPLACE, SETTLED, copy_of
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import PlanRefused
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
+from kvservice.settings.config import Config
 from kvservice.shards.calls import Calls
 from kvservice.shards.link import PLAN, Link
 from kvservice.shards.links import Links
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.shard_plan import HOME, Plan
 
 RETRY_SECONDS: Final = 0.5
@@ -41,12 +44,24 @@ log = Log("shards")
 class Planning:
     """The duties of one node towards the plan."""
 
-    def __init__(self, replica: Replica, links: Links, calls: Calls) -> None:
-        self._replica = replica
+    def __init__(
+        self,
+        config: Config,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        timers: Timers,
+        links: Links,
+        calls: Calls,
+    ) -> None:
+        self._machine = machine
+        self._this_node = this_node
+        self._status = status
+        self._timers = timers
         self._links = links
         self._calls = calls
-        self._map = replica.this_node.shard_map
-        self._number = replica.config.shard
+        self._map = this_node.shard_map
+        self._number = config.shard
         self._sent_version = 0
         self._newest: tuple[int, int, Args] | None = None
         """The newest plan that shard 0 has sent: its version, that shard's time, and the command that copies it."""
@@ -63,7 +78,7 @@ class Planning:
 
     def check(self) -> None:
         """Do what is due."""
-        plan, is_leader = self._map.plan, self._replica.node.is_leader
+        plan, is_leader = self._map.plan, self._status.node.is_leader
         if self._number == HOME and plan is not None and plan.version != self._sent_version:
             self._sent_version = plan.version
             for link in self._links.inbound:
@@ -94,9 +109,9 @@ class Planning:
                     self._reached = goal_version, max(self._reached[1], stamp_ms)
                     self._unconfirmed.remove(shard)
                     self._in_flight.discard(SETTLED)
-                    self._replica.timers.soon(self.check)
+                    self._timers.soon(self.check)
                 case _:
-                    self._replica.timers.after(RETRY_SECONDS, lambda: self._in_flight.discard(SETTLED))
+                    self._timers.after(RETRY_SECONDS, lambda: self._in_flight.discard(SETTLED))
 
         if SETTLED not in self._in_flight:
             self._in_flight.add(SETTLED)
@@ -105,19 +120,19 @@ class Planning:
 
     def _ask_after(self, stamp_ms: int, command: Args) -> None:
         """Propose a command on this shard, unless its time is a little behind ``stamp_ms``; a later check will."""
-        if not 0 < stamp_ms - self._replica.timers.wall_clock_ms() <= SKEW_MS_MAX:
+        if not 0 < stamp_ms - self._timers.wall_clock_ms() <= SKEW_MS_MAX:
             self._ask(self._number, command)
 
     def _opened(self, link: Link) -> None:
         if link.is_inbound and self._number == HOME:
-            machine = self._replica.machine
+            machine = self._machine
             link.send(PLAN, msgpack.encode((*copy_of(machine.tables), machine.clock.stamp_ms)))
 
     def _received(self, link: Link, payload: bytes) -> None:
         encoded, shared, stamp_ms = _decode_copy(payload)
         plan = Plan.decode(encoded)
         own = plan.shard(self._number)
-        if link.shard != HOME or own is None or own.cluster_id != self._replica.this_node.group.cluster_id:
+        if link.shard != HOME or own is None or own.cluster_id != self._this_node.group.cluster_id:
             raise ValueError("the plan is not from shard 0, or does not have this shard")
         if self._newest is None or plan.version > self._newest[0]:
             self._newest = plan.version, stamp_ms, [COPY, b"%d" % self._number, encoded, shared]
@@ -125,7 +140,7 @@ class Planning:
 
     def _update_addresses(self, plan: Plan) -> None:
         own, addresses = plan.shard(self._number), self._links.own_addresses()
-        cluster_id = self._replica.this_node.group.cluster_id
+        cluster_id = self._this_node.group.cluster_id
         is_outdated = own is not None and addresses not in ((), own.peer_addresses)
         if is_outdated and self._map.is_reachable(HOME) and self._links.is_serving:
             self._ask(HOME, [REGISTER, b"%d" % self._number, *map(str.encode, (cluster_id, *addresses))])
@@ -160,7 +175,7 @@ class Planning:
                 log.warning(Event.SHARD_PLAN_REFUSED, text=cause.text)
             # New addresses show in this node's plan only when that has come back, and would be sent again until then.
             if cause is not None or name == REGISTER:
-                self._replica.timers.after(RETRY_SECONDS, lambda: self._in_flight.discard(name))
+                self._timers.after(RETRY_SECONDS, lambda: self._in_flight.discard(name))
             else:
                 self._in_flight.discard(name)
 

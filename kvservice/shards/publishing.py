@@ -15,9 +15,11 @@ from typing import Final
 from msgspec import msgpack
 
 from kvservice.dispatch.clients.pubsub import PubSub
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.status import ReplicaStatus, Timers
+from kvservice.node.shard_map import ShardMap
 from kvservice.shards.link import PUBLISHED, Link
 from kvservice.shards.links import Links
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.subscriptions import CHANNEL
 
 QUEUED_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -31,11 +33,13 @@ _decode = msgpack.Decoder(list[Message]).decode
 class Publishing:
     """Both directions of the messages of one node."""
 
-    def __init__(self, replica: Replica, links: Links, pubsub: PubSub) -> None:
+    def __init__(
+        self, machine: Machine, shard_map: ShardMap, status: ReplicaStatus, timers: Timers, links: Links, pubsub: PubSub
+    ) -> None:
         self._pubsub = pubsub
-        self._timers = replica.timers
-        self._context = replica.machine.context
-        self._map = replica.this_node.shard_map
+        self._timers = timers
+        self._context = machine.context
+        self._map = shard_map
         self._links = links
         self._index = self._count = 0
         self._unsent: list[Message] = []
@@ -43,7 +47,7 @@ class Publishing:
         """By shard: its cluster id, and the place of its last message."""
         links.on(PUBLISHED, self._received)
         self._map.on_change.append(self._follow_plan)
-        replica.status.on_entries_skipped.append(self._entries_skipped)
+        status.on_entries_skipped.append(self._entries_skipped)
         self._follow_plan()
 
     def _follow_plan(self) -> None:

@@ -18,10 +18,15 @@ from typing import Final, NamedTuple
 
 from kvservice.commands.internal.request_ids import has_age
 from kvservice.commands.internal.transactions import WATCH
+from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.earlier_writes import EarlierWrites
+from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import OnReplies
-from kvservice.dispatch.pipeline_parts import assumed_work_ns, note_timeout
-from kvservice.dispatch.read_modes import may_use_lease
+from kvservice.dispatch.pipeline_parts import PipelineParts, assumed_work_ns, note_timeout
+from kvservice.dispatch.read_modes import ReadModes, may_use_lease
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import (
     DeadlinePassed,
     EarlierCommandFailed,
@@ -36,6 +41,7 @@ from kvservice.errors import (
     ShuttingDown,
 )
 from kvservice.keyspace.slots import NO_SLOT
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.authors import encode_authors
 from kvservice.protocol.ordering import has_failed
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -47,6 +53,7 @@ from kvservice.shards.link import Link
 from kvservice.shards.links import Links
 from kvservice.shards.relay_messages import Action, Control, Messages, Request
 from kvservice.shards.relayed import Relayed, RelayedSession, watch_of
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.slot_check import slot_of_command
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from replication.feature_level import LEVEL_8
@@ -108,12 +115,12 @@ class Round:
 
     def _renew_patience(self) -> None:
         self._pause_s = FIRST_PAUSE_SECONDS
-        self._patience_s = self._relay.replica.config.leader_wait_ms / 1000
+        self._patience_s = self._relay.config.leader_wait_ms / 1000
 
     def send(self) -> None:
         """Make an attempt."""
         if self.blocks:
-            self._sent_at_s = self._relay.replica.timers.now()
+            self._sent_at_s = self._relay.timers.now()
         shard_map = self._relay.map
         parts: dict[int, list[int]] = {}
         for at in self._unsent:
@@ -143,7 +150,7 @@ class Round:
         if self._unsent and self.session.is_ordered:
             self._drop_unsent_behind_failure()
         # This may be called while an entry is applied, so nothing else happens before the next turn.
-        timers = self._relay.replica.timers
+        timers = self._relay.timers
         if self.blocks and timers.now() - self._sent_at_s > BLOCKED_SECONDS:
             self._renew_patience()
         if not self._unsent or self._patience_s <= 0 or self.is_last_attempt or self.is_obsolete():
@@ -171,7 +178,7 @@ class Round:
             return
         del self._relay.paused[self]
         # Only the pauses count, because an attempt that blocks may take any time.
-        now_s = self._relay.replica.timers.now()
+        now_s = self._relay.timers.now()
         self._patience_s -= now_s - self._paused_at_s
         if now_s >= self.session.due_s:
             for at in self._unsent:
@@ -195,13 +202,37 @@ class Round:
 class Relay:
     """The rounds of one node."""
 
-    def __init__(self, connections: Connections, links: Links) -> None:
-        self.replica = connections.replica
-        self.map = connections.this_node.shard_map
+    def __init__(
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        read_modes: ReadModes,
+        holds: Holds,
+        pipeline_parts: PipelineParts,
+        earlier_writes: EarlierWrites,
+        blocked: BlockedClients,
+        connections: Connections,
+        watches: ClientWatches,
+        links: Links,
+    ) -> None:
+        self.config = this_node.config
+        self.table = this_node.table
+        self._machine = machine
+        self._this_node = this_node
+        self.timers = timers
+        self._read_modes = read_modes
+        self._holds = holds
+        self.blocked = blocked
+        self.map = this_node.shard_map
         self._links = links
-        self._watches = connections.watches
+        self._watches = watches
         received = Messages(links)
-        self._relayed = Relayed(connections, received)
+        self._relayed = Relayed(
+            machine, this_node, status, ids, timers, pipeline_parts, blocked, connections, watches, received
+        )
         self._last_number = 0
         self._sent: dict[Link, dict[int, _Sent]] = {}
         self._watch_slots: dict[bytes, int] = {}
@@ -214,7 +245,7 @@ class Relay:
         links.is_in_use = lambda link: bool(self._sent.get(link))
         self.map.on_change.append(self._map_changed)
         self._watches.forget_elsewhere = self._forget_elsewhere
-        self.replica.earlier_writes.withdraw_relayed = self._withdraw
+        earlier_writes.withdraw_relayed = self._withdraw
 
     def routed(self, spec: CommandSpec, args: Args) -> Routed:
         """Return an admitted command with its slot. An EXEC without keys has that of its watch."""
@@ -227,16 +258,16 @@ class Relay:
 
     def route(self, session: Session, commands: list[Args], answered: OnReplies) -> None:
         """Run admitted commands for a session, each on the owner of its slot."""
-        routed = [self.routed(self.replica.table.spec_for(args), args) for args in commands]
+        routed = [self.routed(self.table.spec_for(args), args) for args in commands]
         Round(self, session, routed, answered).send()
 
     def round_on(self, shard: int, session: Session, args: Args, answered: OnReplies) -> Round:
         """Return the unsent round of an admitted command for one shard, where it means only that shard."""
-        return Round(self, session, [Routed(self.replica.table.spec_for(args), args, NO_SLOT)], answered, shard)
+        return Round(self, session, [Routed(self.table.spec_for(args), args, NO_SLOT)], answered, shard)
 
     def _map_changed(self) -> None:
         for paused, token in self.paused.items():
-            self.replica.timers.soon(partial(paused.resume, token))
+            self.timers.soon(partial(paused.resume, token))
 
     # -- requests -----------------------------------------------------------------------------------------------------
 
@@ -289,12 +320,12 @@ class Relay:
             session.address,
             session.protocol,
             # The read mode is that of the client's node, whatever the owner's is.
-            self.replica.read_modes.is_stale(session),
+            self._read_modes.is_stale(session),
             session.no_touch,
             session.skips_slow_log,
-            session.due_s - self.replica.timers.now(),
-            self.replica.this_node.permissions.revision,
-            self.replica.timers.now() - sender.since_s if sender.blocks else 0.0,
+            session.due_s - self.timers.now(),
+            self._this_node.permissions.revision,
+            self.timers.now() - sender.since_s if sender.blocks else 0.0,
             asks_for_work=True,
             authors=encode_authors(session, [session.author_of(None)]),
             is_ordered=session.is_ordered,
@@ -318,7 +349,7 @@ class Relay:
 
     def _withdraw(self, sessions: Collection[Session]) -> None:
         """Ask the owners to drop the commands that they hold for closed sessions. The requests are still answered."""
-        for held in [*self.replica.holds.sessions(Hold.PAUSE)]:
+        for held in [*self._holds.sessions(Hold.PAUSE)]:
             if isinstance(held, RelayedSession) and held.caller in sessions:
                 held.unblock()
         for link, requests in [*self._sent.items()]:
@@ -336,7 +367,7 @@ class Relay:
 
     def release_watches(self, session: Session, commands: Sequence[Routed]) -> None:
         """After a round, end those of its watches that the session no longer has, wherever they are."""
-        table = self.replica.machine.tables.of(WatchTable)
+        table = self._machine.tables.of(WatchTable)
         for each in commands:
             if (name := watch_of(each.args)) and name != session.watch:
                 self._forget_elsewhere(name)

@@ -22,10 +22,14 @@ from functools import partial
 from typing import Final
 
 from kvservice.commands.internal.transactions import EXEC, WATCH, WATCH_MORE
+from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.forwarding.forwarded import REPLY_BYTES_MAX, within
 from kvservice.dispatch.internal_client import OnReplies
+from kvservice.dispatch.pipeline_parts import PipelineParts
 from kvservice.dispatch.replies_for_peers import ReplyTooLong, encode_for_peer
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import (
     Busy,
     Moved,
@@ -37,6 +41,7 @@ from kvservice.errors import (
     Unblocked,
 )
 from kvservice.keyspace.slots import NO_SLOT
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.authors import decode_author
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.ordering import has_failure
@@ -47,6 +52,7 @@ from kvservice.protocol.table import Args
 from kvservice.shards import relay_messages as messages
 from kvservice.shards.link import Link
 from kvservice.shards.relay_messages import Action, Messages, Request
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
 
@@ -67,29 +73,39 @@ class RelayedSession(CollectingSession[OnReplies]):
 
     kind = Kind.PROXY
 
-    def __init__(self, connections: Connections, request: Request) -> None:
-        replica = connections.replica
-        super().__init__(connections.next_session_id(), request.address, "", 0.0)
+    def __init__(
+        self,
+        this_node: ThisNode,
+        ids: UniqueIds,
+        timers: Timers,
+        blocked: BlockedClients,
+        connections: Connections,
+        request: Request,
+    ) -> None:
+        self._this_node = this_node
+        self._timers = timers
+        self._blocked = blocked
         self._connections = connections
+        super().__init__(ids.next_session_id(), request.address, "", 0.0)
         self.caller: Session | None = None
         """The client's session, if that is on this node."""
         self.is_trusted = True
         self.db, self.protocol, self.is_stale = request.db, request.protocol, request.is_stale
         self.no_touch, self.skips_slow_log = request.no_touch, request.skips_slow_log
-        self.due_s = replica.timers.now() + request.seconds
+        self.due_s = timers.now() + request.seconds
         self.waited_s = request.waited_s
         self.is_ordered = request.is_ordered
         self._authors = request.authors
-        replica.this_node.permissions.represent(self, request.user)
+        this_node.permissions.represent(self, request.user)
         self.update_flags()
         if request.user:
-            replica.this_node.calls[self.id] = self
+            this_node.calls[self.id] = self
 
     def author_of(self, _args: Args | None, /) -> Session:
         """Return the client, as its node has described it."""
         if self.caller is not None:
             return self.caller.author_of(None)
-        return decode_author(self._authors, 0, self, self._connections.replica.timers.now())
+        return decode_author(self._authors, 0, self, self._timers.now())
 
     def deliver(self, replies: list[Reply]) -> None:
         """Stop an ordered session at a temporary error."""
@@ -104,7 +120,7 @@ class RelayedSession(CollectingSession[OnReplies]):
 
     def unblock(self) -> None:
         """End the wait of a request that blocks or is held. What has not been served is answered with Unblocked."""
-        blocked = self._connections.replica.blocked
+        blocked = self._blocked
         if blocked.waits(self):
             blocked.unblock(self, by_error=True)
         elif self.awaited is not None and self.awaited.give_up is not None:
@@ -133,17 +149,17 @@ class RelayedSession(CollectingSession[OnReplies]):
         """Account for part of a long reply. The client memory limit may close the session."""
         if not self.is_closed:
             self.coming_bytes += size_bytes
-            self._connections.this_node.buffers.hold(self, self.coming_bytes)
+            self._this_node.buffers.hold(self, self.coming_bytes)
 
     def evict(self) -> None:
         """Close the session because the node's client memory limit is exceeded."""
         self.close()
 
     def _release(self) -> None:
-        self._connections.this_node.calls.pop(self.id, None)
+        self._this_node.calls.pop(self.id, None)
         if self.coming_bytes:
             self.coming_bytes = 0
-            self._connections.this_node.buffers.hold(self, 0)
+            self._this_node.buffers.hold(self, 0)
 
 
 class _Caller:
@@ -160,11 +176,30 @@ class _Caller:
 class Relayed:
     """Runs requests on this node."""
 
-    def __init__(self, connections: Connections, received: Messages) -> None:
+    def __init__(
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        pipeline_parts: PipelineParts,
+        blocked: BlockedClients,
+        connections: Connections,
+        watches: ClientWatches,
+        received: Messages,
+    ) -> None:
+        self._machine = machine
+        self._this_node = this_node
+        self._status = status
+        self._ids = ids
+        self._timers = timers
+        self._pipeline_parts = pipeline_parts
+        self._blocked = blocked
         self._connections = connections
-        self._replica = connections.replica
-        self._table = connections.replica.machine.tables.of(ShardTable)
-        self._undelivered = connections.replica.blocked.undelivered
+        self._watches = watches
+        self._table = machine.tables.of(ShardTable)
+        self._undelivered = blocked.undelivered
         self._callers: dict[Link, _Caller] = {}
         received.on(messages.REQUEST, self._request_received)
         received.on(messages.CONTROL, self._control_received)
@@ -182,14 +217,14 @@ class Relayed:
                 replies[at] = reply
             answered(replies)
 
-        session = RelayedSession(self._connections, request)
+        session = RelayedSession(self._this_node, self._ids, self._timers, self._blocked, self._connections, request)
         session.waiting.append((len(positions), merge))
         begun(session)
         self._connections.submit(session, [request.commands[at] for at in positions], None)
 
     def _refusal(self, slot: int) -> ErrorReply | None:
         # Admission would wrap the node's refusal of a transaction in EXECABORT, which the caller could not retry.
-        refusal, owned = self._replica.status.refusal, self._table.owned
+        refusal, owned = self._status.refusal, self._table.owned
         if slot == NO_SLOT:
             return None
         if refusal is not None and not isinstance(refusal, Busy):
@@ -227,16 +262,16 @@ class Relayed:
         self.run(request, answered, begun)
 
     def _refusal_of_request(self, link: Link, request: Request) -> RedanError | None:
-        if not 0 <= request.db < len(self._replica.machine.databases):
+        if not 0 <= request.db < len(self._machine.databases):
             return RequestError(f"shard {self._table.number} has no database {request.db}")
         # A node that is cut off from its own leader still has links, and would serve a deleted user for ever.
-        if request.acl_revision < self._replica.machine.tables.of(UserTable).revision:
+        if request.acl_revision < self._machine.tables.of(UserTable).revision:
             return ShardUnreachable(f"this node does not have the users of shard {self._table.number} yet")
         return Overloaded() if link.queued_bytes > messages.QUEUED_BYTES_MAX else None
 
     def _watch_name(self, caller: _Caller, args: Args) -> bytes:
         """Return this node's name for the watch of a WATCH or EXEC. Only a client's first WATCH begins one."""
-        name = caller.watches.get(args[1]) or self._replica.ids.new_name()
+        name = caller.watches.get(args[1]) or self._ids.new_name()
         if args[0] == WATCH:
             caller.watches[args[1]] = name
         return name
@@ -245,7 +280,7 @@ class Relayed:
         # A blocking command is alone in its request.
         if len(replies) > 1 or not self._undelivered.has_popped(request.commands[0], replies[0]):
             # The replies share their values with the keyspace, whereas their encoding is a copy of each.
-            room_bytes = min(self._replica.this_node.budget.client_bytes_max, REPLY_BYTES_MAX) - link.queued_bytes
+            room_bytes = min(self._this_node.budget.client_bytes_max, REPLY_BYTES_MAX) - link.queued_bytes
             if size_of(replies) > room_bytes:
                 replies = within(replies, room_bytes, room_bytes, TOO_LONG)
             self._answer(link, request, taken, replies)
@@ -260,10 +295,10 @@ class Relayed:
         for at, name in taken.items():
             if isinstance(replies[at], ErrorReply):
                 # Not at once, because an entry may be being applied.
-                self._replica.timers.soon(partial(self._connections.watches.forget, name))
+                self._timers.soon(partial(self._watches.forget, name))
         response: tuple[object, ...] = request.number, encode_for_peer(replies, link.name)
         if request.asks_for_work and session is not None:
-            response += (self._replica.pipeline_parts.measured_ns(session, session.work_ns),)
+            response += (self._pipeline_parts.measured_ns(session, session.work_ns),)
         messages.send(link, messages.REPLY, messages.encode(response))
 
     def _control_received(self, link: Link, payload: bytes) -> None:
@@ -271,7 +306,7 @@ class Relayed:
         if caller is None:
             return
         if control.action is Action.UNWATCH:
-            self._connections.watches.forget(caller.watches.pop(control.watch, b""))
+            self._watches.forget(caller.watches.pop(control.watch, b""))
         elif control.action is Action.ACCEPT:
             if (offered := caller.offered.pop(control.number, None)) is not None:
                 self._undelivered.send_offer(offered[2], partial(self._offer_decided, link, *offered[:2]))
@@ -297,4 +332,4 @@ class Relayed:
         for request, reply, name in caller.offered.values():
             self._undelivered.put_back(request.db, request.commands[0], reply, name)
         for name in caller.watches.values():
-            self._connections.watches.forget(name)
+            self._watches.forget(name)

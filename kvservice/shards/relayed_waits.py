@@ -32,7 +32,7 @@ class RelayedWait(Pending):
     def __init__(self, relay: Relay, session: Session, command: Routed, since_s: float | None = None) -> None:
         super().__init__()
         self._relay, self._session, self._command = relay, session, command
-        self._since_s = relay.replica.timers.now() if since_s is None else since_s
+        self._since_s = relay.timers.now() if since_s is None else since_s
         self._instead: Reply = None
         """The reply if the wait is ended early; None until somebody asks for that."""
         self.give_up = partial(self._end_early, NULL_ARRAY if command.spec.is_data else 0)
@@ -41,7 +41,7 @@ class RelayedWait(Pending):
             self._send(command, self._answered)
             return
         args = [LOOK + command.spec.name.upper().encode(), *command.args]
-        self._send(Routed(relay.replica.table.spec_for(args), args, command.slot), self._looked)
+        self._send(Routed(relay.table.spec_for(args), args, command.slot), self._looked)
 
     def _send(self, command: Routed, answered: OnReplies) -> None:
         self._round = Round(self._relay, self._session, [command], answered)
@@ -60,9 +60,9 @@ class RelayedWait(Pending):
                 self._answered(replies)
 
     def _answered(self, replies: list[Reply]) -> None:
-        [reply], replica = replies, self._relay.replica
+        [reply] = replies
         if self.is_resolved or self._session.is_closed:
-            replica.blocked.undelivered.put_back(self._session.db, self._command.args, reply)
+            self._relay.blocked.undelivered.put_back(self._session.db, self._command.args, reply)
         is_unserved = isinstance(reply, ErrorReply) and isinstance(reply.cause, NotAppliedError)
         super().resolve(self._instead if is_unserved and self._instead is not None else reply)
 
@@ -84,4 +84,4 @@ class RelayedWait(Pending):
     def _unblock(self) -> None:
         if not self.is_resolved:
             self._round.control(Action.UNBLOCK)
-            self._relay.replica.timers.after(UNBLOCK_SECONDS, self._unblock)
+            self._relay.timers.after(UNBLOCK_SECONDS, self._unblock)

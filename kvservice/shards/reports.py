@@ -13,13 +13,15 @@ from typing import Final
 from msgspec import msgpack
 
 from kvservice.dispatch.leader_query import LeaderQuery
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.keyspace.slots import SLOTS
 from kvservice.node.commands.shard_status import WAITING
-from kvservice.node.shard_map import Claim, Report
+from kvservice.node.shard_map import Claim, Report, ShardMap
 from kvservice.protocol.reply import Reply
 from kvservice.shards.link import CLAIMS, REPORT, Link
 from kvservice.shards.links import Links
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.shards import ShardTable
 
 REPORT_TICKS: Final = 10
@@ -31,17 +33,29 @@ _decode_claims = msgpack.Decoder(list[Claim]).decode
 class Reports:
     """Both directions of the reports of one node."""
 
-    def __init__(self, replica: Replica, links: Links) -> None:
-        self._replica = replica
+    def __init__(
+        self,
+        machine: Machine,
+        shard_map: ShardMap,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        router: Router,
+        links: Links,
+    ) -> None:
+        self._status = status
+        self._ids = ids
+        self._timers = timers
+        self._router = router
         self._links = links
-        self._map = replica.this_node.shard_map
-        self._table = replica.machine.tables.of(ShardTable)
+        self._map = shard_map
+        self._table = machine.tables.of(ShardTable)
         self._ticks = 0
         self._sent_claims: list[Claim] = []
         self._sent_state: object = None
         self._outbox_epoch, self._outbox_since_s = 0, 0.0
         self._is_asking = self._has_fetched = False
-        replica.status.on_leader_change.append(self._leader_changed)
+        status.on_leader_change.append(self._leader_changed)
         links.on_opened.append(self._opened)
         links.on(REPORT, self._reported)
         links.on(CLAIMS, self._claimed)
@@ -49,7 +63,7 @@ class Reports:
     def tick(self) -> None:
         """Send what is due."""
         self._ticks += 1
-        now_s, parcel = self._replica.timers.now(), self._table.outbox
+        now_s, parcel = self._timers.now(), self._table.outbox
         epoch = 0 if parcel is None else parcel.epoch
         if parcel is None or epoch != self._outbox_epoch:
             self._outbox_epoch, self._outbox_since_s = epoch, now_s
@@ -67,7 +81,7 @@ class Reports:
             payload = msgpack.encode(self._sent_claims) if links else b""
             for link in links:
                 link.send(CLAIMS, payload)
-        state = shard_map.plan and shard_map.plan.version, self._replica.node.leader_id, self._is_useful
+        state = shard_map.plan and shard_map.plan.version, self._status.node.leader_id, self._is_useful
         if state != self._sent_state:
             self._sent_state = state
             payload = self._encoded_report() if links else b""
@@ -80,7 +94,7 @@ class Reports:
     @property
     def _is_useful(self) -> bool:
         """Whether other shards should keep their links to this node."""
-        return self._links.is_serving and not self._replica.status.is_cut_off
+        return self._links.is_serving and not self._status.is_cut_off
 
     def _opened(self, link: Link) -> None:
         if link.is_inbound:
@@ -89,16 +103,15 @@ class Reports:
 
     def _ask_leader(self) -> None:
         """On a follower, fetch why the mover waits: it runs on the leader."""
-        replica = self._replica
         if self._table.is_at_goal:
             self._map.waiting = ""
-        elif not self._is_asking and replica.router.is_forwarding and self._links.is_serving:
+        elif not self._is_asking and self._router.is_forwarding and self._links.is_serving:
             self._is_asking = True
-            LeaderQuery(replica.ids.next_session_id(), 0, self._leader_answered).send(replica.router, [WAITING])
+            LeaderQuery(self._ids.next_session_id(), 0, self._leader_answered).send(self._router, [WAITING])
 
     def _leader_answered(self, reply: Reply) -> None:
         self._is_asking = False
-        if isinstance(reply, bytes) and not self._replica.node.is_leader:
+        if isinstance(reply, bytes) and not self._status.node.is_leader:
             self._map.waiting, self._has_fetched = reply.decode(errors="replace"), True
 
     def _leader_changed(self) -> None:

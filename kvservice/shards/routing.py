@@ -23,12 +23,20 @@ from time import perf_counter_ns
 from typing import Final, cast
 
 from kvservice.dispatch.admission import ANSWERED
-from kvservice.dispatch.clients.blocked import BlockedClient
+from kvservice.dispatch.clients.blocked import BlockedClient, BlockedClients
+from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.pubsub import SUBSCRIBING
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.forwarding.forwarder import Forwarder
+from kvservice.dispatch.holds import Holds
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.node_commands import NodeCommands
 from kvservice.dispatch.pipeline_parts import note_timeout
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.status import Timers
 from kvservice.errors import Moved, OutcomeUnknownError, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Hold, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -36,6 +44,7 @@ from kvservice.shards.keyless import KeylessCommands
 from kvservice.shards.relay import Relay, Round, Routed
 from kvservice.shards.relayed_waits import RelayedWait
 from kvservice.shards.unrouted import UnroutedCommands
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.shard_plan import HOME
 from kvservice.state_machine.slot_check import slot_of_command
 from kvservice.state_machine.tables.shards import ShardTable
@@ -48,19 +57,41 @@ HELD_CHECK_SECONDS: Final = 0.05
 class ShardRouting:
     """The routing of one node's sessions."""
 
-    def __init__(self, connections: Connections, relay: Relay) -> None:
+    def __init__(
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        timers: Timers,
+        client: InternalClient,
+        runner: Runner,
+        forwarder: Forwarder,
+        holds: Holds,
+        blocked: BlockedClients,
+        connections: Connections,
+        node_commands: NodeCommands,
+        monitors: Monitors,
+        relay: Relay,
+    ) -> None:
+        self._config = this_node.config
+        self._command_table = this_node.table
+        self._this_node = this_node
+        self._timers = timers
+        self._holds = holds
         self._connections = connections
-        self._replica = connections.replica
+        self._node_commands = node_commands
+        self._monitors = monitors
         self._relay = relay
-        self._map = connections.this_node.shard_map
-        self._table = connections.replica.machine.tables.of(ShardTable)
-        self._keyless = KeylessCommands(relay)
-        self._unrouted = UnroutedCommands(connections, relay, self._keyless)
+        self._map = this_node.shard_map
+        self._table = machine.tables.of(ShardTable)
+        self._keyless = KeylessCommands(this_node.table, machine, client, relay)
+        self._unrouted = UnroutedCommands(
+            this_node.config, machine, timers, runner, forwarder, holds, connections, relay, self._keyless
+        )
         self._held: dict[Session, float] = {}
         """The redirected sessions that wait for a slot, each with the time at which it began to."""
         self._is_check_due = False
         connections.route_by(self)
-        self._replica.blocked.on_moved = self._wait_anew
+        blocked.on_moved = self._wait_anew
         self._map.on_change.append(self._map_changed)
         self._map_changed()
 
@@ -72,10 +103,10 @@ class ShardRouting:
             connections.has_other_shards, connections.may_lose_slots = has_others, may_lose_slots
             self._unrouted.follow()
             # The compiled front asks again whether it may serve each connection itself.
-            for session in connections.this_node.sessions.values():
+            for session in self._this_node.sessions.values():
                 session.permissions_changed()
         if self._held:
-            self._replica.timers.soon(self._release_held)
+            self._timers.soon(self._release_held)
 
     def take(self, session: Session, commands: list[Args]) -> bool:
         """Take a session's next commands; return False if they are to take the ordinary path."""
@@ -92,7 +123,7 @@ class ShardRouting:
 
     def check_invariants(self) -> None:
         """Assert that the sessions that the routing holds are going to be released."""
-        assert self._is_check_due or not self._replica.holds.sessions(Hold.SLOT), "nothing ends the wait for a slot"
+        assert self._is_check_due or not self._holds.sessions(Hold.SLOT), "nothing ends the wait for a slot"
         self._unrouted.check_invariants()
 
     def disconnected(self, session: Session) -> None:
@@ -111,9 +142,9 @@ class ShardRouting:
         for position, sent in enumerate(commands):
             transaction, watch = session.transaction, session.watch
             spec, args = connections.admit(session, sent)
-            is_independent = not spec.is_data and connections.node_commands.is_independent(session, spec, args)
-            if is_independent and collected and not connections.monitors.readers:
-                spec, args = connections.node_commands.join_call(session, spec, args, perf_counter_ns())
+            is_independent = not spec.is_data and self._node_commands.is_independent(session, spec, args)
+            if is_independent and collected and not self._monitors.readers:
+                spec, args = self._node_commands.join_call(session, spec, args, perf_counter_ns())
             command = Routed(spec, args, NO_SLOT) if spec is ANSWERED else self._relay.routed(spec, args)
             start = None if spec is ANSWERED else self._start_of(session, command)
             is_here = not spec.is_data and command.slot == NO_SLOT
@@ -134,7 +165,7 @@ class ShardRouting:
             if spec.name in SUBSCRIBING and self._subscribe_together(session, commands[position:]):
                 return
             if start is not None:
-                connections.node_commands.await_reply(session, start())
+                self._node_commands.await_reply(session, start())
             elif self._serve(session, command):
                 continue
             session.keep_while_held(commands[position + 1 :])
@@ -162,11 +193,11 @@ class ShardRouting:
 
     def _serve(self, session: Session, command: Routed) -> bool:
         """Run a node command here; return False if the session is now held or closed."""
-        monitors = self._connections.monitors
+        monitors = self._monitors
         if monitors.readers:
             monitors.send()
             monitors.note(session, command.args, None, session.transaction)
-        return self._connections.node_commands.serve(session, command.spec, command.args, perf_counter_ns())
+        return self._node_commands.serve(session, command.spec, command.args, perf_counter_ns())
 
     def _run(self, session: Session, commands: list[Routed]) -> None:
         """Start a round. The commands that admission has answered keep their places."""
@@ -176,7 +207,7 @@ class ShardRouting:
         if unanswered:
             Round(self._relay, session, unanswered, answered).send()
         else:
-            self._replica.timers.soon(partial(answered, []))
+            self._timers.soon(partial(answered, []))
 
     def _answered(self, session: Session, commands: list[Routed], found: list[Reply]) -> None:
         rest = iter(found)
@@ -196,7 +227,7 @@ class ShardRouting:
     # -- redirected sessions ------------------------------------------------------------------------------------------
 
     def _redirect(self, session: Session, commands: list[Args]) -> bool:
-        now_s = self._replica.timers.now()
+        now_s = self._timers.now()
         since_s = self._held.pop(session, now_s)
         missing = [slot for slot in map(self._slot_of, commands) if not self._owns(slot)]
         if not missing:
@@ -207,7 +238,7 @@ class ShardRouting:
             self._connections.hold(session, commands, Hold.SLOT)
             if not self._is_check_due:
                 self._is_check_due = True
-                self._replica.timers.after(HELD_CHECK_SECONDS, self._check_held)
+                self._timers.after(HELD_CHECK_SECONDS, self._check_held)
         else:
             if now_s - since_s >= hold_s > 0:
                 note_timeout(session)
@@ -216,7 +247,7 @@ class ShardRouting:
 
     def _slot_of(self, args: Args) -> int:
         """Return the slot of a command that is not admitted yet; NO_SLOT if admission is going to refuse it."""
-        spec = self._replica.table.find(args[0])
+        spec = self._command_table.find(args[0])
         if spec is not None and spec.subcommands and len(args) > 1:
             spec = spec.subcommands.get(args[1].upper())
         if spec is None or not spec.arity_min <= len(args) <= spec.arity_max:
@@ -237,7 +268,7 @@ class ShardRouting:
         if shard_map.plan is None:
             return 0.0
         if shard_map.owner_of(slot) == shard_map.number:
-            return self._replica.config.leader_wait_ms / 1000
+            return self._config.leader_wait_ms / 1000
         return PLANNED_SECONDS if shard_map.plan.goal[slot] == shard_map.number else 0.0
 
     def refusal(self, spec: CommandSpec, args: Args) -> RedanError | None:
@@ -255,4 +286,4 @@ class ShardRouting:
         """Submit the commands of the held sessions again. ``_redirect`` holds those that still have to wait."""
         if not self._connections.has_other_shards:
             self._held.clear()
-        self._replica.holds.release_all(Hold.SLOT)
+        self._holds.release_all(Hold.SLOT)

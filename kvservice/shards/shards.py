@@ -7,13 +7,27 @@ Leaves to the caller: calling ``start`` once the log is replayed, and passing in
 
 from __future__ import annotations
 
-from typing import Final, cast
+from typing import Final
 
+from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.monitors import Monitors
+from kvservice.dispatch.clients.pubsub import PubSub
+from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.earlier_writes import EarlierWrites
+from kvservice.dispatch.forwarding.forwarder import Forwarder
+from kvservice.dispatch.holds import Holds
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.node_commands import NodeCommands
+from kvservice.dispatch.pipeline_parts import PipelineParts
+from kvservice.dispatch.read_modes import ReadModes
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import Loading, RedanError, ShardUnreachable
 from kvservice.node.components import OtherShards
 from kvservice.node.duties import Duties, OnFailure
+from kvservice.node.this_node import ThisNode
 from kvservice.shards.calls import Calls
 from kvservice.shards.fencing import Fencing, ShardUnconfirmed
 from kvservice.shards.link import Link
@@ -26,6 +40,7 @@ from kvservice.shards.reports import Reports
 from kvservice.shards.routing import ShardRouting
 from kvservice.shards.shared_state import SharedState
 from kvservice.shards.transport import Transport
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.shard_plan import HOME, Plan
 from kvservice.state_machine.tables.shards import ShardTable
 from replication.ports import CrashPoint
@@ -37,26 +52,92 @@ class Shards:
     """This node's part in a cluster with shards."""
 
     def __init__(
-        self, replica: Replica, transport: Transport, crash_point: CrashPoint, on_failed_duty: OnFailure
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        client: InternalClient,
+        runner: Runner,
+        router: Router,
+        forwarder: Forwarder,
+        read_modes: ReadModes,
+        holds: Holds,
+        pipeline_parts: PipelineParts,
+        earlier_writes: EarlierWrites,
+        blocked: BlockedClients,
+        connections: Connections,
+        node_commands: NodeCommands,
+        watches: ClientWatches,
+        pubsub: PubSub,
+        monitors: Monitors,
+        transport: Transport,
+        crash_point: CrashPoint,
+        on_failed_duty: OnFailure,
     ) -> None:
-        self._replica = replica
-        self._table = replica.machine.tables.of(ShardTable)
+        self._config = this_node.config
+        self._this_node = this_node
+        self._status = status
+        self._timers = timers
+        self._table = machine.tables.of(ShardTable)
         self.links = links = Links(
-            replica, transport, self._replaced, lambda: replica.status.refusal in (self._starting, self._unconfirmed)
+            this_node.config,
+            this_node,
+            status,
+            timers,
+            client,
+            transport,
+            self._replaced,
+            lambda: status.refusal in (self._starting, self._unconfirmed),
         )
-        self.calls = Calls(replica, links)
-        self._fencing = Fencing(replica)
+        self.calls = Calls(this_node.config, machine, this_node.shard_map, client, links)
+        self._fencing = Fencing(this_node.config, machine, this_node, status, client)
         links.on_opened.append(self._linked)
-        self._reports = Reports(replica, links)
-        self._planning = Planning(replica, links, self.calls)
-        self.mover = Mover(replica, lambda shard, *call: self.calls.ask(shard, 0, *call), crash_point)
-        connections = cast("Connections", replica.connections)
-        self.relay = Relay(connections, links)
-        self.routing = ShardRouting(connections, self.relay)
-        self._publishing = Publishing(replica, links, connections.pubsub)
+        self._reports = Reports(machine, this_node.shard_map, status, ids, timers, router, links)
+        self._planning = Planning(this_node.config, machine, this_node, status, timers, links, self.calls)
+        self.mover = Mover(
+            machine,
+            this_node,
+            status,
+            timers,
+            client,
+            lambda shard, *call: self.calls.ask(shard, 0, *call),
+            crash_point,
+        )
+        self.relay = Relay(
+            machine,
+            this_node,
+            status,
+            ids,
+            timers,
+            read_modes,
+            holds,
+            pipeline_parts,
+            earlier_writes,
+            blocked,
+            connections,
+            watches,
+            links,
+        )
+        self.routing = ShardRouting(
+            machine,
+            this_node,
+            timers,
+            client,
+            runner,
+            forwarder,
+            holds,
+            blocked,
+            connections,
+            node_commands,
+            monitors,
+            self.relay,
+        )
+        self._publishing = Publishing(machine, this_node.shard_map, status, timers, links, pubsub)
         self.others = OtherShards(
             ask=self.calls.ask,
-            change_shared=SharedState(replica, self.calls).change,
+            change_shared=SharedState(this_node.config, this_node.shard_map, timers, client, self.calls).change,
             is_confirmed=lambda: links.is_running and self._fencing.is_confirmed,
             confirm=self._confirm,
         )
@@ -70,7 +151,7 @@ class Shards:
         )
         self._followed: Plan | None = None
         self._is_ticking = self._is_update_due = False
-        number = replica.config.shard
+        number = this_node.config.shard
         self._no_plan = ShardUnreachable(
             f"shard {number} has no plan yet; it waits for shard {HOME}. If that lasts, see this node's log: `home` "
             f"must be peer addresses of shard {HOME}, and a new shard must be empty"
@@ -87,18 +168,18 @@ class Shards:
             "of its nodes"
         )
         self._table.on_change.append(self._table_changed)
-        replica.this_node.shard_map.on_change.append(self._map_changed)
+        this_node.shard_map.on_change.append(self._map_changed)
 
     @property
     def refusal(self) -> RedanError | None:
         """The error that data commands get because this node does not know which slots it owns; normally None."""
-        number = self._replica.config.shard
+        number = self._config.shard
         if self._table.plan is None:
             return None if number == HOME else self._no_plan
         if number != self._table.number:
             return self._wrong_data
         own = self._table.plan.shard(number)
-        is_adopted = own is None or own.cluster_id == self._replica.this_node.group.cluster_id
+        is_adopted = own is None or own.cluster_id == self._this_node.group.cluster_id
         if not is_adopted or self._fencing.is_replaced:
             return self._not_adopted
         if self._fencing.is_waiting():
@@ -120,7 +201,7 @@ class Shards:
 
     @property
     def _is_needed(self) -> bool:
-        return self._table.plan is not None or self._replica.config.shard != HOME
+        return self._table.plan is not None or self._config.shard != HOME
 
     def _table_changed(self) -> None:
         if not self.links.is_running:
@@ -129,10 +210,10 @@ class Shards:
         # The rest sends commands, which must wait until the entry is applied.
         if (self._is_needed or self._followed is not None) and not self._is_update_due:
             self._is_update_due = True
-            self._replica.timers.soon(self._update)
+            self._timers.soon(self._update)
 
     def _map_changed(self) -> None:
-        if self._replica.status.refusal is self._starting:
+        if self._status.refusal is self._starting:
             self._update_refusal()
 
     def _linked(self, link: Link) -> None:
@@ -153,7 +234,7 @@ class Shards:
         self._update_refusal()
 
     def _update_refusal(self) -> None:
-        status = self._replica.status
+        status = self._status
         if status.refusal in (
             None,
             self._no_plan,
@@ -180,11 +261,11 @@ class Shards:
         self._planning.check()
         if self._is_needed and not self._is_ticking:
             self._is_ticking = True
-            self._replica.timers.after(TICK_SECONDS, self._tick)
+            self._timers.after(TICK_SECONDS, self._tick)
 
     def _tick(self) -> None:
         self._is_ticking = self.links.is_running and self._is_needed
         if not self._is_ticking:
             return
-        self._replica.timers.after(TICK_SECONDS, self._tick)
+        self._timers.after(TICK_SECONDS, self._tick)
         self._duties.run()

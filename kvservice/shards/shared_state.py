@@ -13,11 +13,13 @@ from functools import partial
 from typing import Final, cast
 
 from kvservice.commands.internal.shard_plans import VERSION
-from kvservice.dispatch.internal_client import OnReplies
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.internal_client import InternalClient, OnReplies
+from kvservice.dispatch.status import Timers
 from kvservice.errors import OutcomeUnknownError, ShardUnreachable
+from kvservice.node.shard_map import ShardMap
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
+from kvservice.settings.config import Config
 from kvservice.shards.calls import Calls
 from kvservice.state_machine.shard_plan import HOME
 
@@ -29,24 +31,28 @@ POLL_SECONDS: Final = 0.01
 class SharedState:
     """Implements ``OtherShards.change_shared``."""
 
-    def __init__(self, replica: Replica, calls: Calls) -> None:
-        self._replica = replica
+    def __init__(
+        self, config: Config, shard_map: ShardMap, timers: Timers, client: InternalClient, calls: Calls
+    ) -> None:
+        self._config = config
+        self._timers = timers
+        self._client = client
         self._calls = calls
-        self._map = replica.this_node.shard_map
+        self._map = shard_map
 
     def change(self, command: Args, answered: OnReplies) -> None:
         """Send a command to shard 0, and pass on its reply once all shards have its effect."""
-        if self._replica.config.shard != HOME:
-            until_s = self._replica.timers.now() + WAIT_SECONDS
+        if self._config.shard != HOME:
+            until_s = self._timers.now() + WAIT_SECONDS
             self._calls.ask(HOME, 0, [[VERSION]], partial(self._write_when_current, command, answered, until_s))
         elif self._map.plan is None:
-            self._replica.client.ask(0, [command], answered)
+            self._client.ask(0, [command], answered)
         else:
             self._write(command, answered)
 
     def _write_when_current(self, command: Args, answered: OnReplies, until_s: float, replies: list[Reply]) -> None:
         """Send a command once this node has the version of the plan that shard 0 has answered."""
-        [version], plan, timers = replies, self._map.plan, self._replica.timers
+        [version], plan, timers = replies, self._map.plan, self._timers
         if isinstance(version, ErrorReply):
             is_unknown = isinstance(version.cause, OutcomeUnknownError)
             answered([ErrorReply(ShardUnreachable(f"shard {HOME} has not answered")) if is_unknown else version])
@@ -65,12 +71,12 @@ class SharedState:
         if isinstance(reply, ErrorReply) or reply == 0:
             answered([reply])
         elif isinstance(version, int):
-            self._wait(answered, reply, version, self._replica.timers.now() + WAIT_SECONDS)
+            self._wait(answered, reply, version, self._timers.now() + WAIT_SECONDS)
         else:
             answered([ErrorReply(OutcomeUnknownError(f"shard {HOME} has the change; the others may not have it yet"))])
 
     def _wait(self, answered: OnReplies, reply: Reply, version: int, until_s: float) -> None:
-        plan, timers = self._map.plan, self._replica.timers
+        plan, timers = self._map.plan, self._timers
         numbers = [shard.number for shard in plan.shards if shard.may_own] if plan is not None else []
         reports = {number: self._map.report_of(number) for number in (*numbers, self._map.number)}
         behind = [number for number, report in reports.items() if report is None or report.plan_version < version]

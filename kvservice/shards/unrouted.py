@@ -19,14 +19,20 @@ from typing import Final
 
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.forwarding.forwarder import Forwarder
+from kvservice.dispatch.holds import Holds
+from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.shared_calls import SharedSession
+from kvservice.dispatch.status import Timers
 from kvservice.errors import Moved, NotAppliedError, OutcomeUnknownError, Overloaded, RedanError
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Hold, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.settings.config import Config
 from kvservice.shards.keyless import KeylessCommands
 from kvservice.shards.relay import Relay
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.slot_check import refusal_of_slots, slot_of_command
 
 POLL_SECONDS: Final = 0.002
@@ -61,22 +67,36 @@ class _Kept:
 class UnroutedCommands:
     """The sessions of one node that have such commands."""
 
-    def __init__(self, connections: Connections, relay: Relay, keyless: KeylessCommands) -> None:
+    def __init__(
+        self,
+        config: Config,
+        machine: Machine,
+        timers: Timers,
+        runner: Runner,
+        forwarder: Forwarder,
+        holds: Holds,
+        connections: Connections,
+        relay: Relay,
+        keyless: KeylessCommands,
+    ) -> None:
+        self._config = config
+        self._timers = timers
+        self._runner = runner
+        self._holds = holds
         self._connections = connections
-        self._replica = connections.replica
-        self._table = connections.replica.machine.shards
+        self._table = machine.shards
         self._relay = relay
         self._keyless = keyless
         self._kept: dict[Session, _Kept] = {}
-        self._replica.forwarder.on_partial_answer = self._leader_answered
+        forwarder.on_partial_answer = self._leader_answered
 
     def follow(self) -> None:
         """Intercept replies only while that can be needed, so that one shard pays nothing."""
-        self._replica.runner.intercept = self._intercept if self._connections.has_other_shards or self._kept else None
+        self._runner.intercept = self._intercept if self._connections.has_other_shards or self._kept else None
 
     def check_invariants(self) -> None:
         """Assert that only the sessions whose replies are kept here are held for that."""
-        assert self._replica.holds.sessions(Hold.REROUTING) <= self._kept.keys(), "a session is held without replies"
+        assert self._holds.sessions(Hold.REROUTING) <= self._kept.keys(), "a session is held without replies"
 
     def forget(self, session: Session) -> None:
         """Drop what is kept for a session."""
@@ -85,10 +105,10 @@ class UnroutedCommands:
 
     def _keep(self, session: Session) -> _Kept:
         if session not in self._kept:
-            self._kept[session] = _Kept(self._replica.timers.now() + self._replica.config.leader_wait_ms / 1000)
-            self._replica.holds.hold(session, Hold.REROUTING)
+            self._kept[session] = _Kept(self._timers.now() + self._config.leader_wait_ms / 1000)
+            self._holds.hold(session, Hold.REROUTING)
             # Not at once, because an entry may be being applied.
-            self._replica.timers.soon(partial(self._check, session))
+            self._timers.soon(partial(self._check, session))
             self.follow()
         return self._kept[session]
 
@@ -132,7 +152,7 @@ class UnroutedCommands:
 
     def _check(self, session: Session) -> None:
         """Repeat the kept commands once the session has no others pending. One check per session is under way."""
-        kept, timers = self._kept.get(session), self._replica.timers
+        kept, timers = self._kept.get(session), self._timers
         if kept is None:
             return
         is_relayed = session.routing is Routing.RELAYED
@@ -172,13 +192,13 @@ class UnroutedCommands:
         # The compiled front does not count its batches as pending, so more replies may have come.
         if (kept := self._kept.get(session)) is None or not kept.commands:
             self.forget(session)
-            self._replica.holds.release_soon(session, Hold.REROUTING)
+            self._holds.release_soon(session, Hold.REROUTING)
         else:
-            self._replica.timers.soon(partial(self._check, session))
+            self._timers.soon(partial(self._check, session))
         session.is_in_doubt |= any(isinstance(each.cause, OutcomeUnknownError) for each in commands)
         if commands:
             specs, args = [each.spec for each in commands], [each.args for each in commands]
-            self._replica.runner.long_replies.deliver(session, specs, args, [each.reply for each in commands])
+            self._runner.long_replies.deliver(session, specs, args, [each.reply for each in commands])
 
 
 def _choose(commands: list[_Answered]) -> None:

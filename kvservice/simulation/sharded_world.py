@@ -29,7 +29,7 @@ from kvservice.protocol.table import Args
 from kvservice.settings.values import HostPort
 from kvservice.shards.goals import even_goal
 from kvservice.shards.links import INBOUND_PATIENCE_TICKS
-from kvservice.shards.shards import TICK_SECONDS, Shards
+from kvservice.shards.shards import TICK_SECONDS
 from kvservice.shards.transport import Receiver, Stream
 from kvservice.simulation.adoption import replace_a_shard
 from kvservice.simulation.clients import Client, ClientSession, Server
@@ -79,7 +79,7 @@ class ShardProcess(Process):
         members.cluster_id = self._shard.cluster_id
         members.own = members.own._replace(peer=self._shard.peer_address(host.name))
         self._ask, replica.client.ask = replica.client.ask, self._remembering_ask  # type: ignore[method-assign]
-        self.shards = Shards(replica, self, host.reach, self.state.platform.on_failed_duty)
+        self.shards = self.state.new_shards(self, host.reach)
         self.state.join(group=replica.this_node.group, members=NO_OTHER_MEMBERS, shards=self.shards.others)
 
     async def _start(self) -> None:

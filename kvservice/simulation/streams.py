@@ -97,9 +97,7 @@ class SimulatedStream:
         server = self._dialer.host.world.hosts[self._leader].process
         assert server is not None
         self._server = server
-        self._forwarded = ForwardedStream(
-            server.state.replica, self._dialer.host.name, self._wake_back, self._pump_back
-        )
+        self._forwarded = server.state.new_forwarded_stream(self._dialer.host.name, self._wake_back, self._pump_back)
         server.streams.append(self)
         self._carry(1, self._opened, None)
 

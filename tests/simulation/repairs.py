@@ -33,7 +33,7 @@ class SimulatedRepairs:
         self._world = process.world
         self._others = others
         self.repair = Repair(
-            process.state.replica,
+            process.state.replica.divergence,
             process.node,
             process.loader,
             self.containment,

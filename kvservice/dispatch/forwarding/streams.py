@@ -15,7 +15,6 @@ import grpc
 
 from kvservice.dispatch.forwarding.forwarded import CallDamaged, ForwardedStream
 from kvservice.dispatch.forwarding.forwarder import Forwarder
-from kvservice.dispatch.replica import Replica
 from replication.forward_wire import Response
 from replication.peer_link import LinkBroken
 from replication.peer_pump import Pump
@@ -103,10 +102,14 @@ def dial(forwarder: Forwarder, open_forward: OpenForward) -> None:
     forwarder.dial = lambda leader: StreamLink(forwarder, open_forward, leader)
 
 
-async def serve_forward(replica: Replica, stream: ForwardStream) -> None:
+NewForwardedStream = Callable[[str, Callable[[], None], Callable[[], None]], ForwardedStream]
+"""Builds a ForwardedStream from its peer's name, ``wake`` and ``flush`` (kvservice/assembly)."""
+
+
+async def serve_forward(new_stream: NewForwardedStream, stream: ForwardStream) -> None:
     """Serve one stream of another node until it ends. Raises RpcRefused."""
     sender = _Sender()
-    forwarded = ForwardedStream(replica, stream.peer.name, sender.wake, sender.flush)
+    forwarded = new_stream(stream.peer.name, sender.wake, sender.flush)
     sender.pump = stream.pump(forwarded.received, forwarded.next_response)
     try:
         await sender.pump.run()

@@ -42,7 +42,13 @@ def starting(directory: DataDir, stored: dict[str, str], *, founds=True, level=L
     node = FakeNode(**settings)
     node.machine.reported_level = level
     node.machine.tables.of(FeatureLevel).raise_to(level)
-    changed = ChangedSettings(node.replica, record_of(directory, node), lambda write: write())
+    changed = ChangedSettings(
+        node.replica.config,
+        node.replica.this_node,
+        node.replica.timers,
+        record_of(directory, node),
+        lambda write: write(),
+    )
     founders = {"n1": directory.salt.hex()} if founds else {}
     directory.write_cluster_meta(
         cluster_meta.encode(cluster_meta.ClusterMeta("c", Configuration(("n1",)), 0, founders))

@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from msgspec import msgpack
 
-from kvservice.cluster.containment import LEADER_CHECKS, NO_DIGEST, SILENT_CHECKS, Containment, Status
+from kvservice.cluster.containment import LEADER_CHECKS, NO_DIGEST, SILENT_CHECKS, Status
 from kvservice.cluster.errors import Diverged, RepairRefused
 from kvservice.cluster.repair import Repair
 from kvservice.cluster.repair_files import RECORD, RepairFiles
@@ -48,13 +48,11 @@ class Member(LoneParts):
         self.replica.attach_node(self.node)
         directory = DataDir.open(Path("/n1"), self.disk, identity=b"n1", make_salt=lambda: b"12345678", lock=False)
         files = RepairFiles(directory, self.disk, no_crash)
-        self.containment = Containment(
-            self.replica, self.node, files, files.open(), other_refusal=nothing, on_failed=pytest.fail
-        )
+        self.containment = self.new_containment(self.node, files, files.open(), nothing, pytest.fail)
         self.replica.status.refusal = self.replica.divergence.refusal
         transport = SimpleNamespace(broadcast=nothing)
         self.repair = Repair(
-            self.replica,
+            self.replica.divergence,
             self.node,
             None,
             self.containment,
@@ -218,8 +216,8 @@ def after_n3_has_lost_its_data():
     empty.containment.check()
     member.containment.digest_received("n3", empty.containment.digest())
     scheduler = AsyncMock(now=float, sleep=AsyncMock(side_effect=[None] * 10 + [AssertionError("it waits for ever")]))
-    parts = member.replica, member.node, Mock(), member.containment, AsyncMock(broadcast=nothing), scheduler
-    return member, Repair(*parts, spawn=tasks.append, on_failed=pytest.fail), tasks
+    parts = member.node, Mock(), member.containment, AsyncMock(broadcast=nothing), scheduler
+    return member, Repair(member.replica.divergence, *parts, spawn=tasks.append, on_failed=pytest.fail), tasks
 
 
 def test_operator_cannot_trust_member_that_has_lost_its_data():

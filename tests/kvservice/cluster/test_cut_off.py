@@ -15,7 +15,9 @@ class Follower(LaggingNode):
         super().__init__(**settings)
         self.is_leader_stalled = False
         self.sent_away_ms = []
-        self.detector = CutOffDetector(self.replica, lambda: self.is_leader_stalled)
+        self.detector = CutOffDetector(
+            self.replica.config, self.replica.status, self.replica.lag, lambda: self.is_leader_stalled
+        )
         self.replica.status.on_cut_off.append(lambda: self.sent_away_ms.append(self.now_ms))
 
     def measure(self):

@@ -111,7 +111,11 @@ class Setting:
             size_bytes=0, is_open_to_snapshots=False, measure=lambda: (META_BYTES + 500, 0)
         )
         self.space = DiskSpace(
-            replica,
+            replica.config,
+            replica.machine,
+            replica.this_node,
+            replica.status,
+            replica.room,
             self.wal,
             self.snapshots,
             self.fitness,

@@ -27,7 +27,13 @@ class Setting:
         self.node.machine.reported_level = OLDEST_LEVEL
         self.said = said
         self.databases: dict[str, int] = {}
-        self.levels = Levels(self.node.replica, lambda peer: self.said[peer], lambda peer: self.databases.get(peer, 0))
+        self.levels = Levels(
+            self.node.replica.config,
+            self.node.replica.machine,
+            self.node.replica.client,
+            lambda peer: self.said[peer],
+            lambda peer: self.databases.get(peer, 0),
+        )
         self.driver: Any = SimpleNamespace(is_leader=True, is_stopped=False, raft=SimpleNamespace(peers=tuple(said)))
 
     def check(self) -> list[bytes]:

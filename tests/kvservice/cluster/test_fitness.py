@@ -81,7 +81,8 @@ def test_peer_is_preferred_over_cpu_starved_leader_only_if_it_can_get_more_cpu(p
 def test_stalls_of_a_starved_leader_do_not_make_its_disk_seem_far_faster_than_it_is():
     # Of a sync of 640 ms, a node that stands still for four fifths of the time counts 128 ms.
     node, now_ms = SimpleNamespace(raft=None, is_disk_hung=False, syncs=SimpleNamespace(recent_ms=128)), [0]
-    fitness = Fitness(Mock(), node, lambda _name: False, lambda: now_ms[0])
+    parts = [Mock() for _ in range(10)]
+    fitness = Fitness(*parts, node, lambda _name: False, lambda: now_ms[0])
     for second in (1, 2):
         now_ms[0] = 1000 * second
         own = fitness._measure(Resources(late_seconds=0.8 * second, processor_seconds=0.1 * second))

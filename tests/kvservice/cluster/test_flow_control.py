@@ -30,7 +30,14 @@ class Leader:
         self.fake = FakeNode()
         self.node, self.throttle = self.fake.driver, self.fake.replica.throttle
         self.node.configuration, self.node.raft = Configuration(("n1", *self.speeds)), SimpleNamespace(name="n1")
-        self.control = FlowControl(self.fake.replica, self.node)
+        self.control = FlowControl(
+            self.fake.replica.config,
+            self.fake.replica.machine,
+            self.fake.replica.timers,
+            self.fake.replica.throttle,
+            self.fake.replica.lag,
+            self.node,
+        )
         self.control.applying_seconds = lambda: self.node.applied_index * ENTRY_SECONDS
         self.estimate = ENTRY_SECONDS * estimate_factor
         self.committed_s = []

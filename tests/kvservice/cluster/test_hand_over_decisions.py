@@ -75,7 +75,21 @@ class Member:
         self.replica = Mock(throttle=Mock(rate=0))
         self.replica.lag.report = lambda: self.own.lag
         self.replica.index_writers.own_backlogs_ms = lambda: self.own.index_backlogs_ms
-        self.fitness = Fitness(self.replica, self.node, self.contained.__contains__, lambda: 1000 * self.seconds)
+        self.fitness = Fitness(
+            self.replica.config,
+            self.replica.machine,
+            self.replica.status,
+            self.replica.timers,
+            self.replica.router,
+            self.replica.forwarder,
+            self.replica.pipeline_parts,
+            self.replica.throttle,
+            self.replica.index_writers,
+            self.replica.lag,
+            self.node,
+            self.contained.__contains__,
+            lambda: 1000 * self.seconds,
+        )
         self.fitness.flow_control = Mock()
 
     def run(self, seconds=1):

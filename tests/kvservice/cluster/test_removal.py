@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -63,8 +64,13 @@ def test_removed_node_rejects_clients_and_stops_polling_peers(setting: Setting) 
     assert setting.removal.is_removed
     assert isinstance(setting.replica.status.refusal, Removed)
     assert setting.removal.refusal is setting.replica.status.refusal
-    setting.replica.divergence = SimpleNamespace(agreement=Agreement.EQUAL)
-    assert GroupView(setting.replica, setting.members, PeerLiveness(lambda _peer: False)).agreement == "unknown"
+    divergence = SimpleNamespace(agreement=Agreement.EQUAL)
+    assert (
+        GroupView(
+            Mock(), setting.replica.status, divergence, setting.members, PeerLiveness(lambda _peer: False)
+        ).agreement
+        == "unknown"
+    )
     assert setting.node.raft.is_removed
     setting.tick(2 * ASK_TICKS)
     assert setting.asked == 0

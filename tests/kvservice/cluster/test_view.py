@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-from typing import Any, cast
+from unittest.mock import Mock
 
 from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Addresses, Members
@@ -20,8 +19,7 @@ SILENT = Sighting(False, 0)
 def view_of(node: object, name: str, *streams: str) -> tuple[GroupView, PeerLiveness]:
     """Return the GroupView and PeerLiveness of a node that has open streams with the peers in `streams`."""
     liveness = PeerLiveness(lambda peer: peer in streams)
-    replica = SimpleNamespace(node=node)
-    return GroupView(cast("Any", replica), Members(name, Addresses("")), liveness), liveness
+    return GroupView(Mock(), Mock(node=node), Mock(), Members(name, Addresses("")), liveness), liveness
 
 
 def test_leader_considers_follower_up_only_while_it_acknowledges_messages() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from kvservice.dispatch import replies_for_peers
 from kvservice.dispatch.clients import pubsub, tracking
-from kvservice.dispatch.forwarding.forwarded import ForwardedStream, ReceivedCall, RemoteSession
+from kvservice.dispatch.forwarding.forwarded import ReceivedCall, RemoteSession
 from kvservice.errors import RequestError
 from kvservice.gateway import connection as connection_module
 from kvservice.gateway import unsent as unsent_module
@@ -164,7 +164,7 @@ def test_buffered_replies_keep_their_protocol_version_and_order_among_pushes():
 def forwarded_call(count):
     """Return a leader with a budget of 2 MiB, its stream from another node, and a caller there that waits."""
     node = small_node()
-    stream = ForwardedStream(node.replica, "n2", lambda: None)
+    stream = node.new_forwarded_stream("n2", lambda: None)
     session = RemoteSession(stream, 1)
     session.waiting.append((count, ReceivedCall(7, 0)))
     return node.replica.this_node.buffers, stream, session

@@ -9,7 +9,6 @@ from kvservice.commands.internal.shard_plans import GOAL, PREPARE
 from kvservice.node.components import NO_OTHER_MEMBERS, MemberView
 from kvservice.node.starting import StartingGroup
 from kvservice.protocol.reply import Reply
-from kvservice.shards.shards import Shards
 from kvservice.shards.transport import Receiver
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.shards import ShardTable
@@ -57,7 +56,7 @@ class Node(FakeNode):
         self.driver.leader_id = self.config.name
         self.table = self.machine.tables.of(ShardTable)
         self.map = self.replica.this_node.shard_map
-        self.shards = Shards(self.replica, network, no_crash, self.platform.on_failed_duty)
+        self.shards = self.new_shards(network, no_crash)
         self.join(group=group, members=NO_OTHER_MEMBERS, shards=self.shards.others)
         self.shards.start()
 

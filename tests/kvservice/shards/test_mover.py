@@ -104,7 +104,17 @@ class Shards(list):
             self[number].do(COPY, number, self[0].table.plan.encode())
 
     def start_movers(self):
-        self.movers = [Mover(shard.replica, lambda *call: self.calls.append(call)) for shard in self]
+        self.movers = [
+            Mover(
+                shard.replica.machine,
+                shard.replica.this_node,
+                shard.replica.status,
+                shard.replica.timers,
+                shard.replica.client,
+                lambda *call: self.calls.append(call),
+            )
+            for shard in self
+        ]
 
     def round(self, deliver=None, *, timeouts=False):
         for shard in self:

@@ -44,7 +44,7 @@ class WireLink:
         self.requests: list[bytes] = []
         self.responses: list[bytes] = []
         self.on_flush: Callable[[], None] = lambda: None
-        self.stream = ForwardedStream(leader.replica, name, lambda: None, lambda: self.on_flush())
+        self.stream = leader.new_forwarded_stream(name, lambda: None, lambda: self.on_flush())
 
     def wake(self) -> None:
         """Be looked after by ``carry``."""

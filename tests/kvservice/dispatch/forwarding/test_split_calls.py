@@ -4,7 +4,6 @@ import random
 
 import pytest
 
-from kvservice.dispatch.forwarding.forwarded import ForwardedStream
 from kvservice.errors import NotAppliedError, OutcomeUnknownError
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import ErrorReply
@@ -25,7 +24,7 @@ class Leader:
     def __init__(self):
         self.node = FakeNode()
         self.node.driver.reads_at_once = False
-        self.stream = ForwardedStream(self.node.replica, "n2", lambda: None)
+        self.stream = self.node.new_forwarded_stream("n2", lambda: None)
         self.calls = []
 
     def receive(self, *commands):

@@ -61,7 +61,7 @@ async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
     leader, follower = FakeNode(), FakeNode()
     leader.driver.reads_at_once = False
     async with (
-        PeerNode("n1", tmp_path / "1", forward=lambda stream: serve_forward(leader.replica, stream)) as n1,
+        PeerNode("n1", tmp_path / "1", forward=lambda stream: serve_forward(leader.new_forwarded_stream, stream)) as n1,
         PeerNode("n2", tmp_path / "2") as n2,
     ):
         n1.knows(n2)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.dispatch.forwarding.forwarded import ForwardedStream
 from kvservice.protocol.reply import OK, QUEUED, ErrorReply
 from redan.raft.v1.raft_pb2 import ForwardCall, ForwardRequest
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, next_response
@@ -189,7 +188,7 @@ def test_client_gets_error_reply_when_checking_write_against_maxmemory_hits_inte
 
 def test_leader_that_steps_down_reports_forwarded_pipeline_as_not_applied_only_if_no_part_ran():
     node = FakeNode()
-    stream = ForwardedStream(node.replica, "n2", lambda: None)
+    stream = node.new_forwarded_stream("n2", lambda: None)
     commands = resp("INCR a", f"SETRANGE k {MB} x", "EVAL return(1) 0")
     stream.received(ForwardRequest(term=1, calls=[ForwardCall(call_id=1, session_id=1, commands=commands)]))
     node.turn()

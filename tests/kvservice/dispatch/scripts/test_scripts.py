@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from kvservice.commands.internal.request_ids import wrapped
-from kvservice.dispatch.forwarding.forwarded import ForwardedStream
 from kvservice.keyspace.pausing import pause
 from kvservice.protocol.origins import places_of
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply
@@ -460,7 +459,7 @@ def test_forwarded_pipeline_of_scripts_cut_off_by_failover_reports_the_part_that
     has_next_begun: bool,
 ) -> None:
     node = ScriptNode()
-    stream = ForwardedStream(node.replica, "n2", lambda: None)
+    stream = node.new_forwarded_stream("n2", lambda: None)
     call = raft_pb2.ForwardCall(call_id=1, session_id=1, commands=resp(*["EVAL fill 1 n"] * 2))
     stream.received(raft_pb2.ForwardRequest(term=1, calls=[call], origin=b"n2/1"))
     run_one_entry(node)
@@ -579,7 +578,7 @@ def test_script_does_not_get_busy_error_from_running_script_of_same_connection()
 
 def test_log_entry_contains_the_reply_of_each_script_forwarded_by_a_follower() -> None:
     node = ScriptNode()
-    stream = ForwardedStream(node.replica, "n2", lambda: None)
+    stream = node.new_forwarded_stream("n2", lambda: None)
     calls = [raft_pb2.ForwardCall(call_id=number, session_id=1, commands=resp("EVAL up 1 n")) for number in (7, 8)]
     stream.received(raft_pb2.ForwardRequest(term=1, calls=calls, origin=b"n2/1"))
     run_one_entry(node)
