@@ -20,6 +20,7 @@ while a callback is still ``unconnected`` (replication/wiring).
 
 from __future__ import annotations
 
+from asyncio import AbstractEventLoop
 from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
@@ -36,12 +37,17 @@ from kvservice.dispatch.leader.maxmemory import MemoryLimit
 from kvservice.dispatch.partial_notifications import EarlierSubscribers
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError
+from kvservice.gateway.connection import Connection
+from kvservice.gateway.gate import Gate
+from kvservice.gateway.logins import Logins
+from kvservice.gateway.outbox import Outbox
 from kvservice.node.commands.registry import TABLE
 from kvservice.node.components import GroupPort, OtherMembers, OtherShards
 from kvservice.node.duties import Duties, Duty, OnFailure
 from kvservice.node.master_switches import REDIRECTING_CHANNELS, MasterSwitches
 from kvservice.node.memory_watch import MemoryWatch
 from kvservice.observability.stats import Stats
+from kvservice.protocol.limits import Limits
 from kvservice.protocol.table import CommandSpec
 from kvservice.settings.config import Config
 from kvservice.shards.shards import Shards
@@ -230,3 +236,52 @@ class Parts:
         """Build the receiving end of the commands that another node forwards."""
         replica = self.replica
         return ForwardedStream(replica, peer, wake, flush)
+
+    def new_gate(self, limits: Limits, loop: AbstractEventLoop) -> Gate:
+        """Build what drives the compiled front of the Redis ports."""
+        replica = self.replica
+        return Gate(
+            replica.config,
+            replica.machine,
+            replica.stats,
+            replica.this_node.permissions,
+            replica.runner,
+            replica.router,
+            replica.read_modes,
+            replica.local_reads,
+            replica.holds,
+            replica.pauses,
+            replica.pipeline_parts,
+            replica.backpressure,
+            replica.shared_calls,
+            replica.blocked,
+            replica.connections,
+            replica.node_commands,
+            limits,
+            loop,
+        )
+
+    def new_connection(
+        self,
+        kind: type[Connection],
+        limits: Limits,
+        loop: AbstractEventLoop,
+        outbox: Outbox,
+        logins: Logins | None = None,
+    ) -> Connection:
+        """Build the session of a Redis client."""
+        replica = self.replica
+        return kind(
+            replica.this_node,
+            replica.ids,
+            replica.router,
+            replica.holds,
+            replica.backpressure,
+            replica.blocked,
+            replica.connections,
+            replica.node_commands,
+            limits,
+            loop,
+            outbox,
+            logins,
+        )

@@ -41,7 +41,15 @@ class HttpNode(Server):
 
     def _ready(self) -> None:
         super()._ready()
-        self._sessions: ApiSession = ApiSession(self.connections, "127.0.0.1:0", self.loop)
+        self._sessions: ApiSession = ApiSession(
+            self.replica.machine,
+            self.replica.this_node,
+            self.replica.ids,
+            self.replica.timers,
+            self.replica.connections,
+            "127.0.0.1:0",
+            self.loop,
+        )
         routes = [Route("/keys/{key}", self._get), Route("/keys/{key}", self._put, methods=["PUT"])]
         settings = uvicorn.Config(
             Starlette(routes=routes), port=self.http_port, lifespan="off", log_config=None, access_log=False

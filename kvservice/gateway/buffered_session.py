@@ -10,10 +10,12 @@ from asyncio import Transport
 from itertools import chain
 from typing import Final
 
-from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES
+from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES, Backpressure
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.status import UniqueIds
 from kvservice.gateway.logins import Logins
 from kvservice.gateway.unsent import Unsent
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.limits import ARGUMENT_OVERHEAD_BYTES, Limits
 from kvservice.protocol.parser import Parsed, Parser
 from kvservice.protocol.session import Session
@@ -24,15 +26,25 @@ NO_INPUT: Final = memoryview(b"")
 class BufferedSession(Session):
     """A session with buffers. It is a base class so that the hot path reaches them without another lookup or call."""
 
-    def __init__(self, connections: Connections, limits: Limits, logins: Logins | None, created_s: float) -> None:
-        super().__init__(connections.next_session_id(), "", "", created_s)
+    def __init__(
+        self,
+        this_node: ThisNode,
+        ids: UniqueIds,
+        backpressure: Backpressure,
+        connections: Connections,
+        limits: Limits,
+        logins: Logins | None,
+        created_s: float,
+    ) -> None:
+        super().__init__(ids.next_session_id(), "", "", created_s)
+        self._this_node = this_node
         self._connections = connections
         self._limits = limits
         self._logins = logins
         """None once the client has authenticated."""
         self._parser = Parser(limits)
         self._transport: Transport | None = None
-        self._backpressure = connections.replica.backpressure
+        self._backpressure = backpressure
         self.waits_for_memory = False
         """Whether ``_unread`` is not parsed before ``read_on``."""
         self.has_reservation = False
@@ -186,7 +198,7 @@ class BufferedSession(Session):
             size += self.transaction.bytes if self.transaction is not None else 0
         if size != self._buffered_bytes:
             self._buffered_bytes = size
-            self._connections.this_node.buffers.hold(self, size)
+            self._this_node.buffers.hold(self, size)
 
     def _drop_buffers(self) -> None:
         self._backpressure.forget(self)

@@ -28,7 +28,7 @@ class ClusterConnection(Connection):
 
     def follow_leader(self) -> None:
         """Note whether this node is the leader. Call this whenever that may have changed."""
-        is_on_replica = not self._connections.replica.node.is_leader
+        is_on_replica = not self._this_node.consensus.is_leader
         if is_on_replica != self.is_on_replica:
             self.is_on_replica, self.is_sent_to_master = is_on_replica, False
             self.update_flags()
@@ -41,7 +41,7 @@ class ClusterConnection(Connection):
         super().deliver(replies)
 
     def _redirected(self, replies: list[Reply]) -> list[Reply]:
-        node = self._connections.this_node
+        node = self._this_node
         return [
             ErrorReply(redirection(node, self, reply.cause.slot))
             if type(reply) is ErrorReply and isinstance(reply.cause, Moved)

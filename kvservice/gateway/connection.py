@@ -28,8 +28,13 @@ from functools import partial
 from itertools import chain, takewhile
 from typing import Final, cast
 
-from kvservice.dispatch.backpressure import SHORT_REQUEST_BYTES
+from kvservice.dispatch.backpressure import SHORT_REQUEST_BYTES, Backpressure
+from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.holds import Holds
+from kvservice.dispatch.node_commands import NodeCommands
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.status import UniqueIds
 from kvservice.errors import RedanError, RequestError
 from kvservice.gateway.broken_transport import BrokenTransport
 from kvservice.gateway.buffered_session import NO_INPUT, BufferedSession
@@ -38,6 +43,7 @@ from kvservice.gateway.logins import Logins
 from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.output_limit import OutputLimit
 from kvservice.node.acl.certificate_users import user_named_by
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.lanes import NO_LANE
@@ -108,14 +114,27 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def __init__(
         self,
+        this_node: ThisNode,
+        ids: UniqueIds,
+        router: Router,
+        holds: Holds,
+        backpressure: Backpressure,
+        blocked: BlockedClients,
         connections: Connections,
+        node_commands: NodeCommands,
         limits: Limits,
         loop: asyncio.AbstractEventLoop,
         outbox: Outbox,
         logins: Logins | None = None,
     ) -> None:
-        super().__init__(connections, limits, logins, loop.time())
-        connections.this_node.permissions.begin(self)
+        self._config = this_node.config
+        self._stats = this_node.stats
+        self._router = router
+        self._holds = holds
+        self._blocked = blocked
+        self._node_commands = node_commands
+        super().__init__(this_node, ids, backpressure, connections, limits, logins, loop.time())
+        this_node.permissions.begin(self)
         self._loop = loop
         self._is_slice_due = False
         self._is_sending_due = False
@@ -125,7 +144,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         """Total bytes handed to the transport."""
         self._outbox = outbox
         self._is_read_paused = False
-        self._output_limit = OutputLimit(connections.config)
+        self._output_limit = OutputLimit(this_node.config)
         self._phase = OPEN
         self._failure = b""
         """The error line for a protocol error, sent after all other replies."""
@@ -144,29 +163,25 @@ class Connection(BufferedSession, asyncio.Protocol):
         self.local_address = _format_address(transport.get_extra_info("sockname"))
         # Clients of a Unix socket have no address; Redis shows the server's.
         self.address = self.local_address if self.is_unix else _format_address(transport.get_extra_info("peername"))
-        permissions = self._connections.this_node.permissions
-        if (
-            not self.is_unix
-            and permissions.default.needs_no_password
-            and denies(self._connections.config, self.address)
-        ):
+        permissions = self._this_node.permissions
+        if not self.is_unix and permissions.default.needs_no_password and denies(self._config, self.address):
             self._deny(transport)
             return
-        self._connections.stats.connections_received += 1
+        self._stats.connections_received += 1
         if sock is not None:
             self.fd = sock.fileno()
             if not self.is_unix:
-                keep_alive(sock, self._connections.config.tcp_keepalive)
+                keep_alive(sock, self._config.tcp_keepalive)
         transport.set_write_buffer_limits(high=OUT_BYTES_MAX)
-        self._connections.this_node.sessions[self.id] = self
+        self._this_node.sessions[self.id] = self
         log.debug(Event.CLIENT_CONNECTED, protocol="resp", client=self.id, address=self.address)
-        if self.is_tls and (name := user_named_by(self._connections.config, transport.get_extra_info("peercert"))):
+        if self.is_tls and (name := user_named_by(self._config, transport.get_extra_info("peercert"))):
             permissions.log_in_by_certificate(self, name)
         self._track_login()
 
     def _deny(self, transport: asyncio.Transport) -> None:
         """Send the protected-mode error and close, without registering a session."""
-        self._connections.stats.rejected_connections += 1
+        self._stats.rejected_connections += 1
         self._enter(Phase.CLOSED)
         transport.write(f"-{DENIED}\r\n".encode())
         self._keep_socket()
@@ -189,7 +204,7 @@ class Connection(BufferedSession, asyncio.Protocol):
             self.awaited.resolve(None)
         self._connections.disconnected(self)
         self._drop_buffers()
-        if self._connections.this_node.sessions.pop(self.id, None) is not None:
+        if self._this_node.sessions.pop(self.id, None) is not None:
             log.debug(Event.CLIENT_DISCONNECTED, client=self.id, address=self.address)
 
     @property
@@ -205,7 +220,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         self._unsent.clear()
         self._is_write_paused = False
         # An entry may be being applied, so the input only joins the backlog now.
-        self._connections.replica.holds.hold_until_answered(self)
+        self._holds.hold_until_answered(self)
         if self._phase is OPEN:
             rest, self._unread = bytes(self._unread) + held, NO_INPUT
             if rest:
@@ -216,7 +231,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def _drop_from_first_blocking_command(self) -> None:
         """Shorten the backlog of a client that has gone. A blocking pop promises to take nothing for such a client."""
-        find = self._connections.table.find
+        find = self._this_node.table.find
         commands = chain.from_iterable(self.backlog)
         kept = [*takewhile(lambda args: (spec := find(args[0])) is None or spec.blocking is None, commands)]
         self.backlog.clear()
@@ -227,8 +242,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         """Parse a chunk of input and submit its commands. Hot path."""
         if self._phase is not OPEN:
             return
-        connections = self._connections
-        stats = connections.stats
+        stats = self._stats
         size = len(data)
         stats.net_input_bytes += size
         stats.reads += 1
@@ -328,7 +342,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         waits_for_copies = awaited is not None and awaited.give_up is not None and not awaited.is_timed
         if self.is_closed:
             return
-        blocked = self._connections.replica.blocked
+        blocked = self._blocked
         is_blocked = blocked.has_found_no_data(self)
         if is_blocked or waits_for_copies or blocked.may_lose_element(self):
             if self.backlog and not is_blocked:
@@ -361,7 +375,7 @@ class Connection(BufferedSession, asyncio.Protocol):
     @property
     def is_backed_up(self) -> bool:
         """Whether the client's unread output exceeds ``output_buffer_bytes_max``."""
-        return self.output_buffer_bytes > self._connections.config.output_buffer_bytes_max
+        return self.output_buffer_bytes > self._config.output_buffer_bytes_max
 
     @property
     def has_batched_pop(self) -> bool:
@@ -400,7 +414,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def add_pending_batches(self, count: int, is_round: bool, are_scripts: bool) -> None:
         """Count this client's batches in the front as pending, so that its later commands are ordered after them."""
-        lanes = self._connections.replica.router.lanes
+        lanes = self._router.lanes
         self.has_command_batches = True
         self.add_pending(NO_LANE if are_scripts else lanes.reads if is_round else lanes.writes, count)
 
@@ -427,8 +441,8 @@ class Connection(BufferedSession, asyncio.Protocol):
             elif replies:
                 # The common case: small replies for a client that keeps up.
                 encoded = encode_resp2(replies) if self.protocol == 2 else encode_resp3(replies)
-                self._connections.stats.net_output_bytes += len(encoded)
-                self._connections.stats.writes += 1
+                self._stats.net_output_bytes += len(encoded)
+                self._stats.writes += 1
                 self._write(encoded)
         except Exception as error:
             self.reply_failed(error)
@@ -481,7 +495,7 @@ class Connection(BufferedSession, asyncio.Protocol):
             unread = self._encoded_bytes + self._unsent.pushed_bytes
             if self._output_limit.check(unread, self._loop.time()):
                 log.warning(Event.SUBSCRIBER_TOO_SLOW, address=self.address, bytes=unread)
-                self._connections.stats.subscribers_closed += 1
+                self._stats.subscribers_closed += 1
                 self.close(after_replies=False)
 
     def close(self, after_replies: bool = True) -> None:
@@ -500,7 +514,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         is_changing_users = self.awaited is not None and self.last_command.startswith("acl|")
         if is_changing_users:
             # Not at once, because an entry is being applied.
-            self._loop.call_soon(self._connections.node_commands.end_feeds, self)
+            self._loop.call_soon(self._node_commands.end_feeds, self)
         self.close(after_replies=is_changing_users)
 
     def reply_failed(self, error: Exception) -> None:
@@ -541,7 +555,7 @@ class Connection(BufferedSession, asyncio.Protocol):
             self._schedule_stall_check(stalled_checks)
             return
         log.warning(Event.CLIENT_TOO_SLOW, address=self.address, bytes=self.output_buffer_bytes)
-        self._connections.stats.subscribers_closed += 1
+        self._stats.subscribers_closed += 1
         self.close(after_replies=False)
 
     @property
@@ -572,7 +586,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def _send_waiting(self) -> None:
         """Encode and write queued replies until the transport is full or this iteration's byte budget is spent."""
-        stats = self._connections.stats
+        stats = self._stats
         left_bytes = ITERATION_BYTES
         while self._waiting and not (self._is_write_paused or self._is_sending_due):
             if left_bytes <= 0:
@@ -612,7 +626,7 @@ class Connection(BufferedSession, asyncio.Protocol):
     def _reject_input(self, text: str) -> None:
         """Send a protocol error after all outstanding replies, then close. An empty ``text`` closes silently."""
         if text:
-            self._connections.stats.rejected(None, RequestError(text))
+            self._stats.rejected(None, RequestError(text))
             log.warning(Event.PROTOCOL_BROKEN, address=self.address, error=text)
         self._failure = b"-ERR " + text.encode("latin-1") + b"\r\n" if text else b""
         self._pause_reading()
@@ -644,7 +658,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         if self._sent_bytes == sent_bytes:
             self.close(after_replies=False)
         elif self._transport is not None:
-            config = self._connections.config
+            config = self._config
             seconds = CLOSING_SECONDS + (config.leader_wait_ms + config.outcome_timeout_ms) / 1000
             self._loop.call_later(seconds, self._guarded(partial(self._check_closing, self._sent_bytes)))
 
@@ -715,7 +729,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         if take_back(incomplete := self._parser.incomplete_command()):
             self._parser = Parser(self._limits)
             # These bytes are counted when they come again.
-            self._connections.stats.net_input_bytes -= len(incomplete)
+            self._stats.net_input_bytes -= len(incomplete)
             self._count_input(Parsed([], None), 0)
 
 

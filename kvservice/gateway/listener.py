@@ -10,13 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.defects import SessionFailedError
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.gateway.cluster_connection import ClusterConnection
 from kvservice.gateway.connection import Connection
 from kvservice.gateway.gate import Gate
@@ -24,8 +26,10 @@ from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.logins import Logins
 from kvservice.gateway.outbox import Outbox
 from kvservice.node.acl.certificate_users import await_user_of
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import Limits
+from kvservice.protocol.reply import Pending
 from kvservice.security.handshakes import Handshakes, secured
 from kvservice.settings.values import HostPort
 from kvservice.sockets.listening import accept_clients, bound
@@ -40,6 +44,10 @@ TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
 
 log = Log("gateway")
 
+NewGate = Callable[[Limits, asyncio.AbstractEventLoop], Gate]
+NewConnection = Callable[[type[Connection], Limits, asyncio.AbstractEventLoop, Outbox, Logins], Connection]
+"""These build a Gate and a Connection from the arguments that are not parts of the node (kvservice/assembly)."""
+
 
 class SentinelConnection(Connection):
     """A connection to ``sentinel_addr`` (node/commands/sentinel)."""
@@ -50,9 +58,22 @@ class SentinelConnection(Connection):
 class Listener:
     """The RESP listeners: the plain and the cluster port, each also with TLS, the Sentinel port and the Unix socket."""
 
-    def __init__(self, connections: Connections, loop: asyncio.AbstractEventLoop) -> None:
-        self._connections = connections
-        self._sessions = connections.this_node.sessions
+    def __init__(
+        self,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        runner: Runner,
+        catch_up: Callable[[], Pending],
+        new_gate: NewGate,
+        new_connection: NewConnection,
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        self._config = this_node.config
+        self._stats = this_node.stats
+        self._this_node = this_node
+        self._catch_up = catch_up
+        self._sessions = this_node.sessions
+        self._new_connection = new_connection
         self._loop = loop
         self.port = 0
         self.addresses: dict[str, HostPort] = {}
@@ -60,7 +81,7 @@ class Listener:
         self._limits = Limits()
         self._logins = Logins()
         self._outbox = Outbox(loop.call_soon)
-        self._gate = Gate(connections, self._limits, loop)
+        self._gate = new_gate(self._limits, loop)
         self._sockets: list[socket.socket] = []
         """The listening sockets without TLS."""
         self._unix_path: Path | None = None
@@ -68,15 +89,15 @@ class Listener:
         self._handshakes: list[Handshakes] = []
         """One for each TLS port."""
         # Flush as soon as a log entry or ReadIndex round is answered, rather than at the end of the iteration.
-        connections.replica.runner.on_answered.append(self._flush)
-        connections.this_node.on_config_changed.append(self._config_changed)
-        connections.replica.status.on_removed.append(self._removed)
-        connections.replica.status.on_leader_change.append(self._leader_changed)
+        runner.on_answered.append(self._flush)
+        this_node.on_config_changed.append(self._config_changed)
+        status.on_removed.append(self._removed)
+        status.on_leader_change.append(self._leader_changed)
         self._config_changed(frozenset())
 
     async def start(self, address: HostPort) -> int:
         """Start listening and return the plain port. Raises OSError if an address cannot be bound."""
-        config = self._connections.config
+        config = self._config
         listeners = await bound("resp_addr", address)
         self.port = int(listeners[0].getsockname()[1])
         self._listen(listeners, Connection)
@@ -146,7 +167,7 @@ class Listener:
 
         As in Redis, a client is not idle while it waits for a reply or for messages.
         """
-        timeout_s = self._connections.config.timeout
+        timeout_s = self._config.timeout
         if timeout_s:
             for session in list(self._sessions.values()):
                 if session.holds or session.subscribed_names or session.is_monitor:
@@ -178,7 +199,7 @@ class Listener:
         """Hand a client to the compiled front, or refuse it if the client limit is reached."""
         try:
             if len(self._sessions) < self._clients_max or self._logins.make_room():
-                connection = kind(self._connections, self._limits, self._loop, self._outbox, self._logins)
+                connection = self._new_connection(kind, self._limits, self._loop, self._outbox, self._logins)
                 self._gate.connect(connected, connection)
                 return
         except Exception as error:
@@ -186,21 +207,20 @@ class Listener:
             with suppress(OSError):
                 connected.shutdown(socket.SHUT_RDWR)
             raise SessionFailedError from error
-        self._connections.stats.rejected_connections += 1
+        self._stats.rejected_connections += 1
         with suppress(OSError):
             connected.send(TOO_MANY)
         linger(self._loop, connected)
 
     async def _secure(self, kind: type[Connection], connected: socket.socket) -> None:
-        tls = self._connections.this_node.client_tls
+        tls = self._this_node.client_tls
         assert tls is not None
-        replica = self._connections.replica
         wrapped = await secured(tls.context("resp"), connected)
-        await await_user_of(replica.config, replica.this_node.permissions, replica.catch_up, wrapped)
+        await await_user_of(self._config, self._this_node.permissions, self._catch_up, wrapped)
         self._serve(kind, wrapped)
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
-        config = self._connections.config
+        config = self._config
         self._limits.bulk_bytes_max = config.value_bytes_max
         self._limits.query_buffer_bytes_max = config.query_buffer_bytes_max
         self._gate.config_changed()

@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol
 from kvservice.cluster.index_offset import index_offset
 from kvservice.cluster.members import Members
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.grpc.callers import address_of, is_tls
 from kvservice.grpc.calls import CallContext, Response, UnaryCall
 from kvservice.grpc.commands import check_database
@@ -22,9 +23,11 @@ from kvservice.grpc.convert import ReplyDropped, ReplyTooLarge
 from kvservice.grpc.request_ids import Retriable, age_ms_of
 from kvservice.grpc.session import ApiSession, SessionEnded
 from kvservice.grpc.unsent import UnsentAnswers
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
+from kvservice.state_machine.machine import Machine
 from redan.kv.v1 import kv_pb2
 
 NEEDS: Final = {
@@ -67,11 +70,25 @@ class Backend:
     """The interface through which gRPC servicers run commands."""
 
     def __init__(
-        self, connections: Connections, members: Members, unsent: UnsentAnswers, loop: AbstractEventLoop
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        connections: Connections,
+        members: Members,
+        unsent: UnsentAnswers,
+        loop: AbstractEventLoop,
     ) -> None:
-        self.connections = connections
-        self.replica = replica = connections.replica
-        self.config = replica.config
+        self.table = this_node.table
+        self.machine = machine
+        self.this_node = this_node
+        self._status = status
+        self._ids = ids
+        self._timers = timers
+        self._connections = connections
+        self.config = this_node.config
         self._members = members
         self._unsent = unsent
         self._loop = loop
@@ -85,7 +102,7 @@ class Backend:
     @property
     def index_offset(self) -> int:
         """What is added to the log indexes that clients see."""
-        return index_offset(self._members.cluster_id, self.replica.machine)
+        return index_offset(self._members.cluster_id, self.machine)
 
     def header_for(self, context: CallContext) -> kv_pb2.ResponseHeader:
         """Return the header of a response that reflects the last commands of a call (grpc/indexed_session)."""
@@ -93,13 +110,12 @@ class Backend:
 
     def header(self, index: int = 0) -> kv_pb2.ResponseHeader:
         """Return a response header with the current term, and by default with the applied index."""
-        replica = self.replica
         return kv_pb2.ResponseHeader(
             cluster_id=self.cluster_id,
             node=self.config.name,
-            term=replica.node.term,
-            index=(index or replica.machine.index) + self.index_offset,
-            feature_level=replica.machine.level,
+            term=self._status.node.term,
+            index=(index or self.machine.index) + self.index_offset,
+            feature_level=self.machine.level,
         )
 
     async def read(self, context: CallContext, request: Read, args: Args) -> Reply:
@@ -122,7 +138,7 @@ class Backend:
         read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED,
     ) -> Reply:
         """Run one command for a unary call and return its reply. Raise InvalidField, SessionEnded, ReplyDropped."""
-        check_database(database, self.replica.machine)
+        check_database(database, self.machine)
         session = self.session(context, read_mode)
         session.select(database)
         [reply] = await session.run([args])
@@ -153,7 +169,9 @@ class Backend:
         Closing the session from outside cancels the block, which then raises SessionEnded, ReplyDropped if the client
         memory limit was the cause, or the session's own ``error_when_closed``.
         """
-        session = self._open[context] = ApiSession(self.connections, address_of(context), self._loop)
+        session = self._open[context] = ApiSession(
+            self.machine, self.this_node, self._ids, self._timers, self._connections, address_of(context), self._loop
+        )
         task = session.task = current_task()
         try:
             session.is_tls = self.config.grpc_tls_addr is not None and is_tls(context)

@@ -21,7 +21,7 @@ import aiofiles
 import google_crc32c
 from msgspec.structs import astuple
 
-from kvservice.backup.own_snapshot import new_snapshot, readable_index, serving_node, wait_for_index
+from kvservice.backup.own_snapshot import OwnData
 from kvservice.commands.internal.backups import BEGIN, RECORD
 from kvservice.commands.internal.shard_copies import ADOPT
 from kvservice.errors import Loading, RequestError
@@ -57,9 +57,9 @@ class NotKept(RequestError):  # noqa: N818 - named like the other errors
 class BackupService:
     """Implements redan.backup.v1.BackupService."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, own: OwnData) -> None:
         self._backend = backend
-        self._replica = backend.replica
+        self._own = own
 
     async def begin_backup(
         self, _request: backup_pb2.BeginBackupRequest, context: CallContext
@@ -73,8 +73,8 @@ class BackupService:
         self, request: backup_pb2.ReadShardsRequest, context: CallContext
     ) -> backup_pb2.ReadShardsResponse:
         """Return the plan and the addresses of the shards."""
-        serving_node(self._replica)
-        table, shard_map = self._replica.machine.tables.of(ShardTable), self._replica.this_node.shard_map
+        self._own.serving_node()
+        table, shard_map = self._backend.machine.tables.of(ShardTable), self._backend.this_node.shard_map
         if table.plan is None and self._backend.config.shard != HOME:
             raise Loading
         response = backup_pb2.ReadShardsResponse(shard=table.number, header=self._backend.header())
@@ -122,12 +122,12 @@ class BackupService:
         if request.offset > request.resume.size_bytes:
             raise InvalidField("offset", "is beyond the end of the file whose download is being resumed")
         # Raises Loading: a node that is still loading may not know its ACL users yet.
-        serving_node(self._replica)
+        self._own.serving_node()
         respond = partial(backup_pb2.ReadSnapshotResponse, header=self._backend.header())
         preparing = asyncio.ensure_future(self._prepare(request))
         try:
             while not (await asyncio.wait([preparing], timeout=PROGRESS_SECONDS))[0]:
-                yield respond(keys_saved=self._replica.this_node.snapshots.keys_saved)
+                yield respond(keys_saved=self._backend.this_node.snapshots.keys_saved)
             path, described = preparing.result()
             # An open file stays readable even if a newer snapshot causes it to be deleted.
             async with aiofiles.open(path, "rb") as file:
@@ -147,7 +147,7 @@ class BackupService:
         self._authorize(context)
         if not request.first_index:
             raise InvalidField("first_index", "must be at least 1")
-        index, last_index = request.first_index, readable_index(self._replica)
+        index, last_index = request.first_index, self._own.readable_index()
         while index <= last_index:
             entries = await self._read(index, min(last_index, index + ENTRIES_MAX - 1))
             index += len(entries)
@@ -172,12 +172,12 @@ class BackupService:
         """Run a command that answers its index, and wait until this node has applied it."""
         index = await self._write(context, args)
         assert isinstance(index, int)
-        await wait_for_index(self._replica, index)
+        await self._own.wait_for_index(index)
         return index
 
     async def _read(self, first_index: int, last_index: int) -> list[Entry]:
         results: asyncio.Queue[list[Entry] | StorageError] = asyncio.Queue(1)
-        serving_node(self._replica).reader.read(first_index, last_index, self._piece_bytes, results.put_nowait)
+        self._own.serving_node().reader.read(first_index, last_index, self._piece_bytes, results.put_nowait)
         found = await results.get()
         if isinstance(found, StorageError):
             raise NotKept(f"entry {first_index} can no longer be read from the log")
@@ -188,7 +188,7 @@ class BackupService:
         if request.HasField("resume"):
             path = snapshot_path(self._backend.config.data_dir / "snapshots", request.resume.index, request.resume.term)
         else:
-            path = await new_snapshot(self._replica)
+            path = await self._own.new_snapshot()
         described = await asyncio.to_thread(_describe, path)
         if request.HasField("resume") and described != request.resume:
             raise NotKept("this node has a different snapshot file for that entry")

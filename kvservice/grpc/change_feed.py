@@ -33,6 +33,9 @@ from typing import Final
 from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.notifications import WATCH
 from kvservice.commands.internal.request_ids import ONCE
+from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import CutOff, Loading, Moved, RedanError, RequestError, ShuttingDown
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
@@ -92,13 +95,23 @@ class NotReached(RequestError):  # noqa: N818 - named like the other errors
 class ChangeFeedService:
     """Serves all change-feed clients of one node."""
 
-    def __init__(self, backend: Backend, loop: AbstractEventLoop) -> None:
+    def __init__(
+        self,
+        status: ReplicaStatus,
+        client: InternalClient,
+        divergence: Divergence,
+        backend: Backend,
+        loop: AbstractEventLoop,
+    ) -> None:
+        self._status = status
+        self._client = client
+        self._divergence = divergence
         self._backend = backend
         self._loop = loop
-        self._machine = backend.replica.machine
+        self._machine = backend.machine
         self._history = self._machine.notifications.history
         self._limit_history(frozenset())
-        backend.replica.this_node.on_config_changed.append(self._limit_history)
+        backend.this_node.on_config_changed.append(self._limit_history)
         self._history.on_restart = self._changed
         self._feeds = Feeds(self._index_base)
         self._callers: dict[Watcher, None] = {}
@@ -124,11 +137,11 @@ class ChangeFeedService:
         self._moved: dict[int | None, int] = {}
         """For each slot that has left this shard or come to it, the index of that entry; under None, the latest."""
         self._machine.shards.on_move.append(self._slots_moved)
-        backend.replica.divergence.on_refusing.append(self._wake_all)
-        backend.replica.status.on_cut_off.append(self._wake_all)
+        divergence.on_refusing.append(self._wake_all)
+        status.on_cut_off.append(self._wake_all)
 
     def _limit_history(self, _fields: frozenset[str]) -> None:
-        self._history.bytes_max = self._backend.replica.this_node.budget.bounded("watch_history_bytes")
+        self._history.bytes_max = self._backend.this_node.budget.bounded("watch_history_bytes")
 
     async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[FeedResponse, None]:
         """Stream changes until the client disconnects."""
@@ -177,7 +190,7 @@ class ChangeFeedService:
 
     def _scope_of(self, request: kv_pb2.WatchRequest) -> Scope:
         config = self._backend.config
-        database = check_database(request.database, self._backend.replica.machine)
+        database = check_database(request.database, self._backend.machine)
         match request.WhichOneof("keys"):
             case "key":
                 key = check_key(request.key, "key", config)
@@ -211,7 +224,7 @@ class ChangeFeedService:
             return
         if is_resuming:
             raise self._slot_has_moved(self._machine.index)
-        shard_map = self._backend.replica.this_node.shard_map
+        shard_map = self._backend.this_node.shard_map
         report = shard_map.report_of(owner := shard_map.owner_of(slot))
         # The leader comes first, because a follower may not know yet that its shard has the slot.
         members = sorted(report.members, key=lambda member: member.name != report.leader) if report else []
@@ -233,16 +246,16 @@ class ChangeFeedService:
 
     def _refusal(self, name: bytes, scope: Scope) -> RedanError | None:
         """Return why a user may not read the whole key range, or None."""
-        user = self._backend.replica.this_node.permissions.find(name)
+        user = self._backend.this_node.permissions.find(name)
         assert user is not None, "a call has outlived its user"
         found = range_denial(user, "get", scope.first, scope.end or b"")
         return None if found is None else found.error(name)
 
     def _check_node(self) -> None:
         """Raise if this node has diverged or is cut off."""
-        if self._backend.replica.status.is_cut_off:
+        if self._status.is_cut_off:
             raise CutOff
-        if (refusal := self._backend.replica.divergence.refusal) is not None:
+        if (refusal := self._divergence.refusal) is not None:
             raise type(refusal)
 
     def _wake_all(self) -> None:
@@ -454,7 +467,7 @@ class ChangeFeedService:
         """Record in the log that the change feed is still in use, so that nodes keep recording changes."""
         self._renewal = None
         if self._feeds:
-            self._backend.replica.client.ask(0, [[WATCH]], lambda _replies: None)
+            self._client.ask(0, [[WATCH]], lambda _replies: None)
             self._renewal = self._loop.call_later(RENEWED_SECONDS, self._renew)
 
     # -- responses ----------------------------------------------------------------------------------------------------

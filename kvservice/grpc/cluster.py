@@ -20,8 +20,8 @@ from kvservice.cluster.admin import CATCH_UP_SECONDS, Administration
 from kvservice.cluster.errors import ChangeRefused, NotTheLeader
 from kvservice.cluster.index_offset import index_offset
 from kvservice.cluster.members import Members
-from kvservice.dispatch.divergence import Agreement
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.divergence import Agreement, Divergence
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Loading
 from kvservice.grpc.callers import is_tls
 from kvservice.grpc.calls import CallContext
@@ -32,7 +32,10 @@ from kvservice.health.monitor import Vitals
 from kvservice.node.health import NodeHealth
 from kvservice.node.info_fields import REDAN_VERSION
 from kvservice.node.starting import StartingNode
+from kvservice.node.this_node import ThisNode
+from kvservice.settings.config import Config
 from kvservice.settings.values import parse_member_name, parse_reachable_address
+from kvservice.state_machine.machine import Machine
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 from replication.core.progress import Progress, ProgressState
@@ -64,23 +67,36 @@ CATCH_UP_SECONDS_MAX: Final = 3600
 class ClusterService:
     """Implements redan.cluster.v1.ClusterService."""
 
-    def __init__(self, replica: Replica, health: NodeHealth, members: Members, vitals: Vitals | None) -> None:
-        self._replica = replica
+    def __init__(
+        self,
+        config: Config,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        divergence: Divergence,
+        health: NodeHealth,
+        members: Members,
+        vitals: Vitals | None,
+    ) -> None:
+        self._machine = machine
+        self._this_node = this_node
+        self._status = status
+        self._divergence = divergence
         self._health = health
         self._members = members
         self._vitals = vitals
-        self._administration = Administration(replica.config, members, self._node)
+        self._administration = Administration(config, members, self._node)
 
     def _node(self) -> Node:
         """Return the Raft node. Raise Loading if Raft has not started yet."""
-        node = self._replica.node
+        node = self._status.node
         if isinstance(node, StartingNode):
             raise Loading
         return node
 
     async def status(self, _request: cluster_pb2.StatusRequest, context: CallContext) -> cluster_pb2.StatusResponse:
         """Describe this node and the members it knows; on the leader, also each follower's progress."""
-        seen = self._replica.this_node
+        seen = self._this_node
         node = self._node()
         raft = node.raft
         return cluster_pb2.StatusResponse(
@@ -172,20 +188,20 @@ class ClusterService:
         self, _request: cluster_pb2.TakeSnapshotRequest, _context: CallContext
     ) -> cluster_pb2.TakeSnapshotResponse:
         """Take a snapshot on this node."""
-        await self._replica.this_node.take_snapshot()
-        snapshots = self._replica.this_node.snapshots
+        await self._this_node.take_snapshot()
+        snapshots = self._this_node.snapshots
         return cluster_pb2.TakeSnapshotResponse(
             header=self._header(), last_index=snapshots.taken_index, bytes=snapshots.last_bytes
         )
 
     def _header(self) -> kv_pb2.ResponseHeader:
-        replica, members = self._replica, self._members
+        members = self._members
         return kv_pb2.ResponseHeader(
             cluster_id=members.cluster_id,
             node=members.name,
-            term=replica.node.term,
-            index=replica.machine.index + index_offset(members.cluster_id, replica.machine),
-            feature_level=replica.machine.level,
+            term=self._status.node.term,
+            index=self._machine.index + index_offset(members.cluster_id, self._machine),
+            feature_level=self._machine.level,
         )
 
     @contextmanager
@@ -214,7 +230,7 @@ class ClusterService:
         ]
 
     def _peer_rows(self, progress: Mapping[str, Progress], last_index: int) -> list[cluster_pb2.Peer]:
-        compared = self._replica.divergence.with_peer
+        compared = self._divergence.with_peer
         return [
             cluster_pb2.Peer(
                 name=name,

@@ -42,7 +42,7 @@ class CompareAndSwap:
 
     def _command_of(self, request: kv_pb2.CompareAndSwapRequest) -> Args:
         """Return the command that does what a request asks for. Raise InvalidField."""
-        config, spec_for = self._backend.config, self._backend.replica.table.spec_for
+        config, spec_for = self._backend.config, self._backend.table.spec_for
         check_not_empty(request, "key")
         key = check_key(request.key, "key", config)
         expected = Comparison(ABSENT, key)

@@ -26,6 +26,9 @@ from typing import Any, Final, NamedTuple
 from google.protobuf.descriptor import MethodDescriptor
 
 from kvservice.commands.internal.request_ids import GROWING
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.callers import address_in, user_of
@@ -35,9 +38,11 @@ from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, ending_of, sec
 from kvservice.grpc.indexed_session import IndexedSession
 from kvservice.grpc.request_ids import owner_prefix
 from kvservice.grpc.session import SessionEnded, start_timeout
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import Kind, Routing
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
 from redan.kv.v1 import kv_pb2
 from replication.http2.libraries import HAS_HTTP2
@@ -90,8 +95,15 @@ class CallBatch(IndexedSession[None]):
     routing = Routing.RELAYED
 
     def __init__(self, fast_path: FastPath, method: MethodDescriptor, batch: Any, started_ns: int) -> None:
-        super().__init__(fast_path.backend.connections, address_in(batch.calls[0].peer), fast_path.loop.time())
-        self._submitted_index = fast_path.backend.replica.machine.finished_index
+        super().__init__(
+            fast_path.machine,
+            fast_path.this_node,
+            fast_path.ids,
+            fast_path.connections,
+            address_in(batch.calls[0].peer),
+            fast_path.loop.time(),
+        )
+        self._submitted_index = fast_path.machine.finished_index
         self._fast_path = fast_path
         self._method = method
         self._is_read = method is GET
@@ -109,10 +121,10 @@ class CallBatch(IndexedSession[None]):
 
     def run(self) -> None:
         """Submit the commands. Hot path."""
-        if self._fast_path.backend.replica.router.is_forwarding:
+        if self._fast_path.router.is_forwarding:
             self.watch_clients()
         self.waiting.append((len(self._batch.calls), None))
-        self._fast_path.backend.connections.submit(self, self._batch.commands, None, alike=True)
+        self._connections.submit(self, self._batch.commands, None, alike=True)
         if not self.is_closed:
             self._fast_path.open.add(self)
             if self._batch.has_timeouts:
@@ -138,7 +150,7 @@ class CallBatch(IndexedSession[None]):
         if not self.is_closed:
             self._refuse(self._batch.calls, SessionEnded())
             self.waiting.clear()
-            self._fast_path.backend.connections.disconnected(self)
+            self._connections.disconnected(self)
             self._end()
 
     def watch_clients(self) -> None:
@@ -224,7 +236,7 @@ class CallBatch(IndexedSession[None]):
             elif seconds < shortest_s:
                 shortest_s = seconds
         if shortest_s < inf:
-            now_s = self._fast_path.backend.replica.timers.now()
+            now_s = self._fast_path.timers.now()
             self.due_s = min(self.due_s, now_s + start_timeout(shortest_s) - waited_s)
             self._timer = self._fast_path.loop.call_later(shortest_s - waited_s, self._expire)
 
@@ -259,6 +271,13 @@ class FastPath:
 
     def __init__(
         self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        router: Router,
+        connections: Connections,
         backend: Backend,
         gate: Gate,
         loop: AbstractEventLoop,
@@ -266,6 +285,13 @@ class FastPath:
         flush_soon: Callable[[], None],
     ) -> None:
         # find(path) returns the same method object that the front puts into `Call.method`.
+        self.machine = machine
+        self.this_node = this_node
+        self._status = status
+        self.ids = ids
+        self.timers = timers
+        self.router = router
+        self.connections = connections
         self.backend = backend
         self.gate = gate
         self.loop = loop
@@ -278,24 +304,24 @@ class FastPath:
         self._rules = ("", False, 0, 0)
         self._cluster_id = b""
         """Calls that name any other go to their servicers. A node learns its cluster once, and keeps it."""
-        backend.replica.status.on_leader_change.append(self._leader_changed)
+        status.on_leader_change.append(self._leader_changed)
         self._known = object()
         """A token for the current authentication rules. Replacing it invalidates every connection's cached check."""
 
     def _leader_changed(self) -> None:
-        if self.backend.replica.router.is_forwarding:
+        if self.router.is_forwarding:
             for call_batch in self.open:
                 call_batch.watch_clients()
 
     def take(self, calls: list[Call]) -> list[Call]:
         """Start the fast-path calls and return all others. Hot path."""
         config = self.backend.config
-        connections = self.backend.connections
+        connections = self.connections
         # A batch is answered as a whole, so a shard that cannot be reached would hold up the calls for all others.
-        lacks_a_link = connections.has_other_shards and connections.this_node.shard_map.problems
+        lacks_a_link = connections.has_other_shards and self.this_node.shard_map.problems
         if connections.checks_each_command or lacks_a_link:
             return calls
-        rules = (config.requirepass, config.protected_mode, connections.this_node.permissions.version)
+        rules = (config.requirepass, config.protected_mode, self.this_node.permissions.version)
         if rules != self._rules:
             self._rules, self._known = rules, object()
         limits = config.key_bytes_max, config.value_bytes_max, ID_BYTES_MAX
@@ -328,7 +354,7 @@ class FastPath:
     def _begin(self, method: MethodDescriptor, batch: Any) -> bool:
         """Run a batch; return False if its calls must go to their servicers, as at the limit on calls or bytes."""
         # Slowed writes wait one by one, each for its own client's turn and until its own deadline.
-        if method is SET and self.backend.replica.status.slows_writes:
+        if method is SET and self._status.slows_writes:
             return False
         if self.gate.running + len(batch.calls) > self.backend.config.maxclients:
             return False
@@ -346,7 +372,7 @@ class FastPath:
 
     def _unrestricted_user(self, call: Call) -> bytes | None:
         """Return the name of a call's user if it is unrestricted. Authentication errors are left to the servicer."""
-        permissions = self.backend.replica.this_node.permissions
+        permissions = self.this_node.permissions
         authorization = None if call.authorization is None else text_of(call.authorization)
         try:
             name = user_of(

@@ -78,9 +78,9 @@ class KeyValueService:
     async def _get_versioned(self, request: kv_pb2.GetRequest, context: CallContext) -> Response:
         has_content = known(HAS_CONTENT, request.versioning, "versioning")
         session = self._backend.session(context, request.read_mode)
-        session.select(check_database(request.database, self._backend.replica.machine))
+        session.select(check_database(request.database, self._backend.machine))
         if has_content:
-            found = await read_with_version(session, self._backend.replica.table, request.key)
+            found = await read_with_version(session, self._backend.table, request.key)
         else:
             found = await read_version(session, request.key)
         self._backend.check_size(found.content)
@@ -219,7 +219,7 @@ class KeyValueService:
     async def execute(self, request: kv_pb2.ExecuteRequest, context: CallContext) -> Response:
         """Run any command that is not about a connection."""
         args = request.args[:]
-        error = refusal(args, self._config, self._backend.replica.table)
+        error = refusal(args, self._config, self._backend.table)
         if error is not None:
             raise InvalidField("args", error.text)
         command = self._backend.wrapped(context, request, args)
@@ -230,7 +230,7 @@ class KeyValueService:
 
     async def txn(self, request: kv_pb2.TxnRequest, context: CallContext) -> Response:
         """Evaluate comparisons and run the success or failure commands, atomically."""
-        command = txn(request, self._config, self._backend.replica.table)
+        command = txn(request, self._config, self._backend.table)
         reply = succeeded(await self._backend.once(context, request, command))
         assert isinstance(reply, list)
         has_held, values = reply

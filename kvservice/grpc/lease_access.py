@@ -76,7 +76,7 @@ async def check_attach(
     _check_keys(session, lease.keys)
     if (owner := _other_owner(backend, session, lease)) is None:
         return
-    table = backend.replica.table
+    table = backend.table
     # With a key that it may not write, the owner could no longer revoke its lease.
     if any(denial(owner, table, table.spec_for(args), args) for args in commands_for(place)):
         raise NoPermission("the lease belongs to another user, who may not write this key")
@@ -100,7 +100,7 @@ def _check_keys(session: ApiSession, keys: list[Place], *, is_read: bool = False
 
 def _other_owner(backend: Backend, session: ApiSession, lease: LeaseState) -> User | None:
     """Return the owner of a lease; None if it has none, or the caller is the owner or may write all of its keys."""
-    permissions = backend.replica.this_node.permissions
+    permissions = backend.this_node.permissions
     owner = permissions.find(lease.owner) if lease.owner and lease.owner != session.user else None
     caller = permissions.find(session.user)
     return None if owner is None or (caller is not None and may_set_keys_of(caller, owner)) else owner

@@ -136,18 +136,18 @@ class MigrationService:
     def __init__(self, backend: Backend, decoded: DecodedMemory) -> None:
         self._backend = backend
         self._decoded = decoded
-        self._table = backend.replica.table
+        self._table = backend.table
 
     @property
     def _has_shards(self) -> bool:
-        return self._backend.replica.machine.tables.of(ShardTable).plan is not None
+        return self._backend.machine.tables.of(ShardTable).plan is not None
 
     async def import_keys(self, request: pb.ImportKeysRequest, context: CallContext) -> pb.ImportKeysResponse:
         """REDAN.IMPORT.KEYS."""
         if spelling.DIFFERS and any(start in request.records for start in (TEXT_DOCUMENT, CBOR_DOCUMENT)):
             raise spelling.SpellingError  # this node would stop when it applies the entry
         expired, refusals = await self._store(request, context, KEYS, 0, request.records)
-        level = self._backend.replica.machine.level
+        level = self._backend.machine.level
         return pb.ImportKeysResponse(
             expired=expired, refusals=refusals, feature_level=level, has_shards=self._has_shards
         )
@@ -192,7 +192,7 @@ class MigrationService:
 
     async def get_import(self, _request: pb.GetImportRequest, context: CallContext) -> pb.GetImportResponse:
         """REDAN.IMPORT.GET."""
-        machine, budget = self._backend.replica.machine, self._backend.replica.this_node.budget
+        machine, budget = self._backend.machine, self._backend.this_node.budget
         evicted, *record = list_of(await self._backend.one(context, 0, [import_record.GET], READ_MODE_LINEARIZABLE))
         running = None
         if record:
@@ -275,7 +275,7 @@ class MigrationService:
         self, database: int, commands: list[Args], packable: dict[bytes, CommandSpec]
     ) -> Iterator[tuple[bool, list[Args]]]:
         """Split commands into those that may be packed, which nothing checks later, and the others. Hot path."""
-        machine, short_bytes = self._backend.replica.machine, self._backend.config.key_bytes_max
+        machine, short_bytes = self._backend.machine, self._backend.config.key_bytes_max
         is_short = max(map(len, chain.from_iterable(commands)), default=0) <= short_bytes
         shapes = set(zip(map(NAME_OF, commands), map(len, commands), strict=True))
         valid = {
@@ -318,7 +318,7 @@ class MigrationService:
     def _place_each(self, plan: _Plan, database: int, commands: list[Args]) -> None:
         for args in commands:
             try:
-                check_database(database, self._backend.replica.machine)
+                check_database(database, self._backend.machine)
                 plan.specs.add(self._spec_for(args))
             except RequestError as error:
                 plan.failed.append((database, args, error.text))
@@ -353,7 +353,7 @@ class MigrationService:
             raise RequestError(f"it is not supported: {spec.summary.removeprefix(REFUSED).removesuffix('.')}")
         if not spec.is_data or "no_multi" in spec.flags:
             raise RequestError("the command applies to a single node")
-        if spec.level_for(args) > self._backend.replica.machine.level:
+        if spec.level_for(args) > self._backend.machine.level:
             raise RequestError(NewerVersionNeeded.default_text)
         return spec
 
@@ -369,7 +369,7 @@ class MigrationService:
         """Return the database that a command writes to."""
         with suppress(RequestError):
             if args and self._table.spec_for(args).crosses_databases:
-                named = destination_database(self._backend.replica.machine.context, args)
+                named = destination_database(self._backend.machine.context, args)
                 return selected if named is None else named
         return selected
 

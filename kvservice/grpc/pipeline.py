@@ -92,7 +92,7 @@ class Pipeline:
         self._last: Future[list[Reply]] | None = None
         """The replies to the last batch that had commands to run."""
         self._is_last_resent = False
-        self._order = PipelineOrder(backend.replica.table)
+        self._order = PipelineOrder(backend.table)
         self._unanswered: deque[Batch] = deque()
         """The batches that have no ``response`` yet."""
         self._has_read = Event()
@@ -102,7 +102,7 @@ class Pipeline:
     async def serve(self) -> None:
         """Run the stream to its end. Raise the client's error, if any, or SessionEnded."""
         await send_headers(self._context)
-        sessions = self._backend.replica.this_node.sessions
+        sessions = self._backend.this_node.sessions
         session = self._backend.session(self._context)
         session.sends_pipelines = True
         # CLIENT LIST shows a pipeline like a connection.
@@ -169,8 +169,8 @@ class Pipeline:
         self._decoded_bytes += decoded_bytes
         request, commands, request_ids = _read_batch(raw)
         config = self._backend.config
-        database = check_database(request.database, self._backend.replica.machine)
-        refused = refusals(commands, size_bytes, config, self._backend.replica.table)
+        database = check_database(request.database, self._backend.machine)
+        refused = refusals(commands, size_bytes, config, self._backend.table)
         age_ms = age_ms_of(request)
         wrong = {position for position, _error in refused}
         if any(request_ids):
@@ -192,7 +192,7 @@ class Pipeline:
         session.is_ordered |= request.ordered
         resent = None
         if session.is_ordered and age_ms:
-            commands = resent = with_checks(self._backend.replica.table, commands)
+            commands = resent = with_checks(self._backend.table, commands)
         if commands:
             # Earlier batches may still be queued, and must run in their own database.
             if database != session.db and self._last is not None:
@@ -202,7 +202,7 @@ class Pipeline:
             self._last = submitted.replies
             self._is_last_resent = resent is not None
         else:
-            submitted = Submitted([], self._backend.replica.machine.index, self._loop.create_future())
+            submitted = Submitted([], self._backend.machine.index, self._loop.create_future())
             submitted.replies.set_result([])
         submitted.replies.add_done_callback(partial(self._give_back_decoded, decoded_bytes))
         self._unanswered.append(Batch(request.batch_id, size_bytes, submitted, refused, resent))
@@ -212,7 +212,7 @@ class Pipeline:
     async def _read_as(self, session: ApiSession, read_mode: kv_pb2.ReadMode, commands: list[Args]) -> None:
         """Switch to a batch's read mode, after all earlier batches are answered. Raise InvalidField."""
         known(IS_STALE, read_mode, "read_mode")
-        if read_mode == kv_pb2.READ_MODE_STALE and any(map(self._backend.replica.table.may_write, commands)):
+        if read_mode == kv_pb2.READ_MODE_STALE and any(map(self._backend.table.may_write, commands)):
             # A batch with writes needs the leader anyway.
             read_mode = kv_pb2.READ_MODE_UNSPECIFIED
         if read_mode != self._read_mode:

@@ -103,7 +103,7 @@ class RangeCalls:
 
     async def _put_in_order(self, context: CallContext, listing: Listing) -> None:
         """Make every node build its ordered key index if it may lack one, and wait until the leader has it."""
-        machine = self._backend.replica.machine
+        machine = self._backend.machine
         db = machine.databases[listing.database]
         if db.range_logged_ms > machine.clock.stamp_ms - RENEWED_MS or db.key_count <= AT_ONCE_KEYS:
             return
@@ -114,7 +114,7 @@ class RangeCalls:
 
 def _listing_of(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest, backend: Backend) -> Listing:
     """Return the key range of a request; all keys if it names none. Raise InvalidField."""
-    database, config = check_database(request.database, backend.replica.machine), backend.config
+    database, config = check_database(request.database, backend.machine), backend.config
     if request.WhichOneof("keys") == "range":
         return Listing(database, *check_range(request.range, config))
     prefix = check_key(request.prefix, "prefix", config)

@@ -16,6 +16,7 @@ from typing import Any, Final
 from kvservice.cluster.errors import ChangeInProgress, NotTheLeader
 from kvservice.cluster.group import Repairs
 from kvservice.dispatch.leader.log_ahead import set_time_back
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import LeadershipLost, Loading
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.callers import is_tls
@@ -38,9 +39,9 @@ POLL_SECONDS: Final = 0.005
 log = Log("cluster")
 
 
-def repair_calls(gate: Gate, backend: Backend, vitals: Vitals | None) -> Mapping[str, Any]:
+def repair_calls(status: ReplicaStatus, gate: Gate, backend: Backend, vitals: Vitals | None) -> Mapping[str, Any]:
     """Return a handler factory for each method."""
-    service = RepairService(backend, vitals)
+    service = RepairService(status, backend, vitals)
     calls: dict[str, UnaryCall] = {
         "CompareMembers": service.compare_members,
         "RepairMembers": service.repair_members,
@@ -52,7 +53,8 @@ def repair_calls(gate: Gate, backend: Backend, vitals: Vitals | None) -> Mapping
 class RepairService:
     """Implements redan.repair.v1.RepairService."""
 
-    def __init__(self, backend: Backend, vitals: Vitals | None) -> None:
+    def __init__(self, status: ReplicaStatus, backend: Backend, vitals: Vitals | None) -> None:
+        self._status = status
         self._backend = backend
         self._vitals = vitals
 
@@ -87,15 +89,15 @@ class RepairService:
         self._backend.session(context).require_unrestricted("this call changes the time of every key")
         if request.cluster_id not in ("", self._backend.cluster_id):
             raise InvalidField("cluster_id", f"this node belongs to the cluster {self._backend.cluster_id}")
-        replica, node = self._backend.replica, self._leading(context)
+        node = self._leading(context)
         try:
-            proposed = set_time_back(replica.machine, node)
+            proposed = set_time_back(self._backend.machine, node)
         except ReplicationError as error:
             raise ChangeInProgress("the leader takes no entry now; try again") from error
         term = node.term
         # An earlier call may have proposed the entry, and lost its reply.
         index = node.last_index
-        while replica.machine.finished_index < index:
+        while self._backend.machine.finished_index < index:
             await sleep(POLL_SECONDS)
             if node.term != term or not node.is_leader or node.is_stopped:
                 raise LeadershipLost
@@ -106,7 +108,7 @@ class RepairService:
 
     def _leading(self, context: CallContext) -> Node:
         """Return the Raft node if it leads, and has applied the entries of earlier leaders."""
-        node = self._backend.replica.node
+        node = self._status.node
         if isinstance(node, StartingNode) or self._vitals is None:
             raise Loading
         if not node.is_leader:

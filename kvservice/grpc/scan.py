@@ -50,10 +50,10 @@ class Page(NamedTuple):
 
 def scan_query_of(request: kv_pb2.ScanRequest | kv_pb2.ScanStreamRequest, backend: Backend) -> ScanQuery:
     """Validate a request and return its scan parameters. Raise InvalidField."""
-    database = check_database(request.database, backend.replica.machine)
+    database = check_database(request.database, backend.machine)
     match = check_key(request.match, "match", backend.config)
     cursor = cursor_in(backend, request.page_token, _asked(database, match))
-    has_shards = backend.replica.machine.shards.plan is not None
+    has_shards = backend.machine.shards.plan is not None
     return ScanQuery(database, match, page_size_of(request.page_size), request.with_values, cursor, has_shards)
 
 

@@ -24,7 +24,7 @@ async def read_members(
     """Return the strings on the requested page, and the next page token. Raise InvalidField."""
     key = check_key(request.key, "key", backend.config)
     match = check_value(request.match, "match", backend.config)
-    database = check_database(request.database, backend.replica.machine)
+    database = check_database(request.database, backend.machine)
     asked = b"%b:%d:%d:%b%b" % (command, database, len(key), key, match)
     cursor = cursor_in(backend, request.page_token, asked)
     count = page_size_of(request.page_size)

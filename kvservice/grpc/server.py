@@ -28,8 +28,15 @@ from google.protobuf.descriptor import ServiceDescriptor
 from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
 from grpc_reflection.v1alpha import reflection, reflection_pb2  # type: ignore[import-untyped]
 
+from kvservice.backup.own_snapshot import OwnData
 from kvservice.cluster.members import Members
+from kvservice.dispatch.backpressure import Backpressure
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.leader.throttle import Throttle
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import Overloaded
 from kvservice.grpc import migration, repair, shards
 from kvservice.grpc.backend import Backend
@@ -55,11 +62,14 @@ from kvservice.grpc.sets import SetCalls
 from kvservice.grpc.sorted_sets import SortedSetCalls
 from kvservice.grpc.unauthenticated import CALLS_MAX, UnauthenticatedCalls
 from kvservice.grpc.unsent import UnsentAnswers
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
+from kvservice.protocol.reply import Pending
 from kvservice.settings.config import Config
 from kvservice.settings.values import HostPort
 from kvservice.sockets.listening import bound, grpc_addresses
 from kvservice.sockets.open_files import grpc_connections_max
+from kvservice.state_machine.machine import Machine
 from redan.backup.v1 import backup_pb2
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
@@ -115,54 +125,99 @@ class ApiServer:
     """The server and its services."""
 
     def __init__(
-        self, connections: Connections, health: NodeHealth, members: Members, vitals: Vitals | None = None
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        client: InternalClient,
+        router: Router,
+        throttle: Throttle,
+        backpressure: Backpressure,
+        divergence: Divergence,
+        connections: Connections,
+        catch_up: Callable[[], Pending],
+        health: NodeHealth,
+        members: Members,
+        vitals: Vitals | None = None,
     ) -> None:
-        self._replica = replica = connections.replica
-        self.address: HostPort = replica.config.grpc_addr
+        self._config = this_node.config
+        self._machine = machine
+        self._this_node = this_node
+        self._status = status
+        self._ids = ids
+        self._timers = timers
+        self._client = client
+        self._router = router
+        self._backpressure = backpressure
+        self._divergence = divergence
+        self._connections = connections
+        self.address: HostPort = this_node.config.grpc_addr
         """The listening address. After ``start`` it has the port that was actually bound."""
         self.tls_address: HostPort | None = None
         """The TLS listening address, set by ``start``."""
-        unsent = UnsentAnswers(replica.config, replica.this_node.buffers)
-        self.gate = Gate(replica.config, replica.this_node.permissions, replica.catch_up, unsent, _log_defect)
+        unsent = UnsentAnswers(this_node.config, this_node.buffers)
+        self.gate = Gate(this_node.config, this_node.permissions, catch_up, unsent, _log_defect)
         """Counts of calls, by method."""
         self.gate.cluster_id = lambda: members.cluster_id
         self.gate.requests = RequestMemory(
-            replica.this_node.budget,
-            replica.backpressure,
-            lambda: replica.machine.is_paused or replica.throttle.rate > 0,
+            this_node.budget,
+            backpressure,
+            lambda: machine.is_paused or throttle.rate > 0,
         )
-        self.unauthenticated = UnauthenticatedCalls(replica, self.gate)
-        self._connections = connections
+        self.unauthenticated = UnauthenticatedCalls(
+            this_node.config, this_node.permissions, this_node.budget, router, catch_up, self.gate
+        )
         self._node_health = health
-        self._health = HealthService(health, lambda: replica.node.is_leader)
+        self._health = HealthService(health, lambda: status.node.is_leader)
         self._members = members
         self._vitals = vitals
         self._servers: list[grpc.aio.Server | FrontServer] = []
         self._backend: Backend | None = None
         self._fast_path: FastPath | None = None
-        replica.status.on_removed.append(self._removed)
-        replica.status.on_cut_off.append(self._ask_clients_to_reconnect)
+        status.on_removed.append(self._removed)
+        status.on_cut_off.append(self._ask_clients_to_reconnect)
 
     async def start(self) -> None:
         """Bind and serve. Raise OSError if the address cannot be bound."""
-        config = self._replica.config
+        config = self._config
         loop = asyncio.get_running_loop()
-        backend = self._backend = Backend(self._connections, self._members, self.gate.unsent, loop)
+        backend = self._backend = Backend(
+            self._machine,
+            self._this_node,
+            self._status,
+            self._ids,
+            self._timers,
+            self._connections,
+            self._members,
+            self.gate.unsent,
+            loop,
+        )
         self.gate.open_call = backend.open_call
         key_value = KeyValueService(backend, self.gate, loop)
-        change_feed = ChangeFeedService(backend, loop)
-        cluster = ClusterService(self._replica, self._node_health, self._members, self._vitals)
+        change_feed = ChangeFeedService(self._status, self._client, self._divergence, backend, loop)
+        cluster = ClusterService(
+            self._config,
+            self._machine,
+            self._this_node,
+            self._status,
+            self._divergence,
+            self._node_health,
+            self._members,
+            self._vitals,
+        )
 
         def register(server: grpc.aio.Server) -> None:
             self._register_all(server, backend, key_value, change_feed, cluster)
 
-        served_by = self._replica.this_node.grpc_server = "compiled" if config.grpc_front and HAS_HTTP2 else "grpc.aio"
+        served_by = self._this_node.grpc_server = "compiled" if config.grpc_front and HAS_HTTP2 else "grpc.aio"
         if served_by == "grpc.aio":
             _check_certificates_are_read(config)
         port = await (self._start_front(register) if served_by == "compiled" else self._start_servers(register))
         self.address = config.grpc_addr._replace(port=port)
         log.info(Event.LISTENING, plane="grpc", address=str(self.address), server=served_by)
-        tls = self._replica.this_node.client_tls
+        tls = self._this_node.client_tls
         if config.grpc_tls_addr is not None and tls is not None:
 
             def opener(server: grpc.aio.Server) -> Callable[[str], int]:
@@ -179,28 +234,41 @@ class ApiServer:
 
     async def _start_front(self, register: Callable[[grpc.aio.Server], None]) -> int:
         """Start the compiled front and return its port."""
-        listeners = await bound("grpc_addr", self._replica.config.grpc_addr)
+        listeners = await bound("grpc_addr", self._config.grpc_addr)
         server = FrontServer(grpc_connections_max(), self.unauthenticated)
         register(as_server(server))
         assert self._backend is not None
-        self._fast_path = FastPath(self._backend, self.gate, asyncio.get_running_loop(), server.find, server.flush_soon)
+        self._fast_path = FastPath(
+            self._machine,
+            self._this_node,
+            self._status,
+            self._ids,
+            self._timers,
+            self._router,
+            self._connections,
+            self._backend,
+            self.gate,
+            asyncio.get_running_loop(),
+            server.find,
+            server.flush_soon,
+        )
         server.take_fast_path = self._fast_path.take
-        server.front.hold = self._replica.this_node.buffers.hold
+        server.front.hold = self._this_node.buffers.hold
         server.front.may_read, server.front.on_resumed = self.gate.requests.may_read, self.gate.requests.expect
-        server.front.on_ended = self._replica.backpressure.forget
+        server.front.on_ended = self._backpressure.forget
         self._limit(server)
-        self._replica.this_node.on_config_changed.append(lambda _fields: self._limit(server))
-        self._replica.this_node.on_config_changed.append(lambda _fields: server.front.forget_credentials())
-        self._replica.this_node.permissions.on_revision[server.front.forget_credentials] = None
+        self._this_node.on_config_changed.append(lambda _fields: self._limit(server))
+        self._this_node.on_config_changed.append(lambda _fields: server.front.forget_credentials())
+        self._this_node.permissions.on_revision[server.front.forget_credentials] = None
         server.start(listeners)
         self._servers.append(server)
         return int(listeners[0].getsockname()[1])
 
     def _limit(self, server: FrontServer) -> None:
         """Configure the front's limits on incomplete requests and unsent responses."""
-        config, front = self._replica.config, server.front
+        config, front = self._config, server.front
         front.message_bytes_max = config.grpc_max_message_bytes
-        front.request_bytes_max = self._replica.this_node.budget.request_bytes_max
+        front.request_bytes_max = self._this_node.budget.request_bytes_max
         front.requests_max = config.maxclients
         front.overloaded = ending_of(Overloaded("too much is on its way already (maxclients, query-buffer-bytes-max)"))
         front.unsent_bytes_max = config.output_buffer_bytes_max
@@ -214,7 +282,7 @@ class ApiServer:
         opens: Callable[[grpc.aio.Server], Callable[[str], int]] = attrgetter("add_insecure_port"),
     ) -> int:
         """Start grpc.aio servers on the address in ``setting`` and return the port."""
-        config = self._replica.config
+        config = self._config
         address: HostPort = getattr(config, setting)
         addresses = await grpc_addresses(setting, address)
         # The plaintext port and the TLS port share the open-file limit.
@@ -257,15 +325,17 @@ class ApiServer:
             _register(
                 server,
                 backup_pb2.DESCRIPTOR.services_by_name["BackupService"],
-                _backup_calls(self.gate, BackupService(backend), backend),
+                _backup_calls(
+                    self.gate, BackupService(backend, OwnData(self._this_node, self._status, self._divergence)), backend
+                ),
             ),
             _register(server, migration.SERVICE, migration.migration_calls(self.gate, backend)),
-            _register(server, repair.SERVICE, repair.repair_calls(self.gate, backend, self._vitals)),
-            _register(server, shards.SERVICE, shards.shard_calls(self.gate, backend)),
+            _register(server, repair.SERVICE, repair.repair_calls(self._status, self.gate, backend, self._vitals)),
+            _register(server, shards.SERVICE, shards.shard_calls(self._status, self._client, self.gate, backend)),
         ]
         health_pb2_grpc.add_HealthServicer_to_server(self._health, server)
         names.append(health_pb2.DESCRIPTOR.services_by_name["Health"].full_name)
-        if self._replica.config.grpc_reflection:
+        if self._config.grpc_reflection:
             _register_reflection(server, names)
 
     def _removed(self, _is_repeated: bool) -> None:

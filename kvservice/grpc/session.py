@@ -16,16 +16,19 @@ from math import inf
 from typing import Any, Final
 
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.status import Timers, UniqueIds
 from kvservice.errors import DeadlinePassed, NoPermission, OutcomeUnknownError, RedanError
 from kvservice.grpc.commands import known
 from kvservice.grpc.indexed_session import IndexedSession
 from kvservice.grpc.request_ids import Retry, once, owner_prefix
 from kvservice.grpc.unsent import SHORT_BYTES_MAX
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.ordering import has_failure
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import memory_of, size_of
 from kvservice.protocol.session import Kind, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.state_machine.machine import Machine
 from redan.kv.v1 import kv_pb2
 
 RESPONSE_SHARE: Final = 0.1
@@ -81,8 +84,19 @@ class ApiSession(IndexedSession[Submitted]):
     error_when_closed: RedanError | None = None
     """What the client gets in that case, if not SessionEnded."""
 
-    def __init__(self, connections: Connections, address: str, loop: AbstractEventLoop) -> None:
-        super().__init__(connections, address, loop.time())
+    def __init__(
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        ids: UniqueIds,
+        timers: Timers,
+        connections: Connections,
+        address: str,
+        loop: AbstractEventLoop,
+    ) -> None:
+        self._ids = ids
+        self._timers = timers
+        super().__init__(machine, this_node, ids, connections, address, loop.time())
         self._loop = loop
         self.answered_index = 0
         """The header's index for the batch that was answered last; 0 if there is none."""
@@ -96,21 +110,23 @@ class ApiSession(IndexedSession[Submitted]):
 
     def begin(self, user: bytes) -> None:
         """Take the permissions of an authenticated user, and follow their changes until ``forget``."""
-        node = self._connections.this_node
+        node = self._this_node
         node.permissions.represent(self, user)
         node.permissions.note_early(self)
         node.calls[self.id] = self
 
     def unrestricted(self) -> ApiSession:
         """Return a session with all permissions and the same deadline. The caller must ``forget`` it."""
-        session = ApiSession(self._connections, self.address, self._loop)
+        session = ApiSession(
+            self._machine, self._this_node, self._ids, self._timers, self._connections, self.address, self._loop
+        )
         session.due_s = self.due_s
         return session
 
     def _refusal(self, args: Args, spec: CommandSpec | None = None) -> RedanError | None:
         if self.forbids is None:
             return None
-        return self.forbids(spec or self._connections.table.spec_for(args), args)
+        return self.forbids(spec or self._this_node.table.spec_for(args), args)
 
     def check(self, *args: bytes) -> None:
         """Raise NoPermission unless the user may run a command now."""
@@ -134,7 +150,7 @@ class ApiSession(IndexedSession[Submitted]):
 
     def require_command_named(self, name: bytes) -> None:
         """Like ``require_command``, whatever the command's keys. The name must be that of a public command."""
-        self.require(partial(self._refusal, [name], self._connections.table.by_name[name.upper()]))
+        self.require(partial(self._refusal, [name], self._this_node.table.by_name[name.upper()]))
 
     def require_unrestricted(self, reason: str) -> None:
         """Like ``require``, for all permissions."""
@@ -145,17 +161,16 @@ class ApiSession(IndexedSession[Submitted]):
 
         ``age_ms`` is 0 unless it is a retry. Raise InvalidField, RequestIdExpired.
         """
-        replica = self._connections.replica
         retry = None
         if age_ms:
             # A stream's deadline is for all its batches, and says nothing about the delay of one.
-            timeout_s = inf if self.sends_pipelines else self.due_s - replica.timers.now() + RESPONSE_SECONDS_MAX
-            retry = Retry(age_ms, timeout_s, replica.runner.wall_clock_ms(), replica.machine.level)
-        return once(replica.table, command, request_id, field, owner_prefix(self.user), retry)
+            timeout_s = inf if self.sends_pipelines else self.due_s - self._timers.now() + RESPONSE_SECONDS_MAX
+            retry = Retry(age_ms, timeout_s, self._timers.wall_clock_ms(), self._machine.level)
+        return once(self._this_node.table, command, request_id, field, owner_prefix(self.user), retry)
 
     def end_in(self, seconds: float) -> None:
         """Set the session's deadline from the call's remaining time."""
-        self.due_s = self._connections.replica.timers.now() + start_timeout(seconds)
+        self.due_s = self._timers.now() + start_timeout(seconds)
 
     def select(self, database: int) -> None:
         """Set the database for later commands. No command may be pending. Raise NoPermission."""
@@ -175,7 +190,7 @@ class ApiSession(IndexedSession[Submitted]):
 
     def submit(self, commands: list[Args]) -> Submitted:
         """Like ``run``, for a caller that has several batches outstanding and needs the index of each."""
-        submitted = Submitted(commands, self._connections.replica.machine.finished_index, self._loop.create_future())
+        submitted = Submitted(commands, self._machine.finished_index, self._loop.create_future())
         if self.is_closed:
             submitted.replies.cancel()
             return submitted
@@ -184,7 +199,7 @@ class ApiSession(IndexedSession[Submitted]):
         self.waiting.append((len(commands), submitted))
         self._connections.submit(self, commands, None)
         if self.due_s < inf and self.holds and not self.has_begun:
-            self._loop.call_later(self.due_s - self._connections.replica.timers.now(), self._end_hold)
+            self._loop.call_later(self.due_s - self._timers.now(), self._end_hold)
         return submitted
 
     def _end_hold(self) -> None:
@@ -231,7 +246,7 @@ class ApiSession(IndexedSession[Submitted]):
         self.close()
 
     def _count_buffers(self) -> None:
-        self._connections.this_node.buffers.hold(self, 0 if self.is_closed else self.kept_bytes + self.coming_bytes)
+        self._this_node.buffers.hold(self, 0 if self.is_closed else self.kept_bytes + self.coming_bytes)
 
     def revoke(self, error: RedanError, /) -> None:
         """End the call because its user has lost access, unless the call is the change that has caused that."""
@@ -267,5 +282,5 @@ class ApiSession(IndexedSession[Submitted]):
         if self._kept or self.coming_bytes:
             self._kept.clear()
             self._count_buffers()
-        self._connections.this_node.calls.pop(self.id, None)
+        self._this_node.calls.pop(self.id, None)
         self._connections.disconnected(self)

@@ -19,6 +19,8 @@ from typing import Any, Final, NamedTuple, cast
 
 from kvservice.commands.internal.shard_plans import GOAL, NOT_PREPARED, PREPARE, READ, UNPREPARE
 from kvservice.commands.internal.slot_sizes import SIZES
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Overloaded, PlanRefused
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
@@ -45,9 +47,9 @@ class Size(NamedTuple):
     size_bytes: int
 
 
-def shard_calls(gate: Gate, backend: Backend) -> Mapping[str, Any]:
+def shard_calls(status: ReplicaStatus, client: InternalClient, gate: Gate, backend: Backend) -> Mapping[str, Any]:
     """Return a handler factory for each method."""
-    service = ShardService(backend)
+    service = ShardService(status, client, backend)
     calls: dict[str, UnaryCall] = {
         "ListShards": backend.guarded("ListShards", service.list_shards),
         "PrepareShards": service.prepare_shards,
@@ -60,13 +62,15 @@ def shard_calls(gate: Gate, backend: Backend) -> Mapping[str, Any]:
 class ShardService:
     """Implements redan.shard.v1.ShardService."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, status: ReplicaStatus, client: InternalClient, backend: Backend) -> None:
+        self._status = status
+        self._client = client
         self._backend = backend
-        self._node = backend.replica.this_node
+        self._node = backend.this_node
 
     async def list_shards(self, _request: pb.ListShardsRequest, _context: CallContext) -> pb.ListShardsResponse:
         """Describe the shards from this node's map."""
-        if (refusal := self._backend.replica.status.refusal) is not None:
+        if (refusal := self._status.refusal) is not None:
             raise refusal
         shard_map = self._node.shard_map
         if (plan := shard_map.plan) is None:
@@ -188,8 +192,7 @@ class ShardService:
     async def _ask(self, number: int, args: Args) -> Reply:
         """Run an internal command on a shard. Raise RedanError."""
         replies: asyncio.Future[list[Reply]] = asyncio.get_running_loop().create_future()
-        replica = self._backend.replica
-        ask = replica.client.ask if number == replica.config.shard else partial(self._node.shards.ask, number)
+        ask = self._client.ask if number == self._backend.config.shard else partial(self._node.shards.ask, number)
         ask(0, [args], lambda got: None if replies.done() else replies.set_result(got))
         [reply] = await replies
         if isinstance(reply, ErrorReply):

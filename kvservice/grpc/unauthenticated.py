@@ -28,7 +28,7 @@ from typing import Any, Final
 import grpc
 from google.protobuf.message import DecodeError
 
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.router import Router
 from kvservice.errors import DeadlinePassed, NoAuthentication, Overloaded, RedanError, WrongPassword, forget_frames
 from kvservice.grpc.callers import (
     address_in,
@@ -42,6 +42,10 @@ from kvservice.grpc.calls import AnyMethod, CallContext, Gate, NotAMessage, dela
 from kvservice.grpc.front_context import UNAUTHENTICATED_MESSAGE_BYTES_MAX, FrontContext
 from kvservice.grpc.transport_errors import MalformedStream, MessageTooLong
 from kvservice.node.acl.certificate_users import await_new_user, await_user_of
+from kvservice.node.acl.users import Permissions
+from kvservice.node.memory_budget import MemoryBudget
+from kvservice.protocol.reply import Pending
+from kvservice.settings.config import Config
 from replication.aio_reads import shielded
 
 PUBLIC_PREFIXES: Final = ("/grpc.health.", "/grpc.reflection.")
@@ -103,30 +107,41 @@ class LimitedCall:
 class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
     """The quotas of one node, and the handlers that apply them."""
 
-    def __init__(self, replica: Replica, gate: Gate) -> None:
-        self._replica = replica
-        self._permissions = replica.this_node.permissions
+    def __init__(
+        self,
+        config: Config,
+        permissions: Permissions,
+        budget: MemoryBudget,
+        router: Router,
+        catch_up: Callable[[], Pending],
+        gate: Gate,
+    ) -> None:
+        self._config = config
+        self._budget = budget
+        self._router = router
+        self._catch_up = catch_up
+        self._permissions = permissions
         self._gate = gate
         self.short = Quota(lambda: CALLS_MAX)
         self.watches = Quota(self.open_max)
-        self.trusted = Quota(lambda: replica.config.maxclients)
+        self.trusted = Quota(lambda: config.maxclients)
 
     def open_max(self) -> int:
         """Return how many connections, and how many health Watches, may stay open without credentials."""
-        affordable = max(OPEN_MIN, self._replica.this_node.budget.unauthenticated_max)
-        return min(self._replica.config.maxclients, affordable)
+        affordable = max(OPEN_MIN, self._budget.unauthenticated_max)
+        return min(self._config.maxclients, affordable)
 
     def accepts(self, authorization: str | None, address: str, certificate_user: bytes) -> bool:
         """Return whether credentials are valid now, without recording a failure."""
         try:
-            user_of(self._permissions, self._replica.config, authorization, address, certificate_user, is_noted=False)
+            user_of(self._permissions, self._config, authorization, address, certificate_user, is_noted=False)
         except RedanError:
             return False
         return True
 
     async def await_user_of(self, connected: ssl.SSLSocket) -> bytes:
         """Return the name in the certificate of a new connection (node/acl/certificate_users)."""
-        return await await_user_of(self._replica.config, self._permissions, self._replica.catch_up, connected)
+        return await await_user_of(self._config, self._permissions, self._catch_up, connected)
 
     def handler_for(self, path: str, handler: Any) -> Any:
         """Wrap a method's handler. The result takes a request stream, because only those start at the headers."""
@@ -171,11 +186,11 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
     async def _authenticate(self, context: CallContext) -> bytes:
         """Return the name of a call's user. Raise NoAuthentication, WrongPassword or ProtectedMode."""
         authorization, address = authorization_of(context), address_of(context)
-        name = certificate_user_of(self._replica.config, context) if authorization is None else b""
-        check = partial(user_of, self._permissions, self._replica.config, authorization, address, name)
+        name = certificate_user_of(self._config, context) if authorization is None else b""
+        check = partial(user_of, self._permissions, self._config, authorization, address, name)
         if name and not self._permissions.is_enabled(name):
             async with self._limited(context, is_public=False):
-                await await_new_user(self._permissions, self._replica.catch_up, name)
+                await await_new_user(self._permissions, self._catch_up, name)
             # ``Gate.admit`` records the name if the call gets that far.
             with suppress(NoAuthentication):
                 return check(is_noted=False)
@@ -183,9 +198,9 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
         with suppress(WrongPassword):
             return check(is_noted=False)
         try:
-            if self._replica.router.is_forwarding:
+            if self._router.is_forwarding:
                 async with self._limited(context, is_public=False):
-                    await await_new_password(self._permissions, self._replica.catch_up, authorization, address)
+                    await await_new_password(self._permissions, self._catch_up, authorization, address)
         except (RedanError, asyncio.CancelledError):
             # The caller has learnt that the password was not accepted, so the attempt must be recorded.
             with suppress(RedanError):
@@ -266,7 +281,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
         if not call.is_public or len(self.trusted.calls) >= self.trusted.size_max():
             return False
         has_authenticated = isinstance(call.context, FrontContext) and call.context.has_authenticated_connection
-        name = certificate_user_of(self._replica.config, call.context)
+        name = certificate_user_of(self._config, call.context)
         if has_authenticated or self.accepts(None, address_in(call.peer), name):
             call.move_to(self.trusted)
         return call.quota is self.trusted

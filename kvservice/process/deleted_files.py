@@ -21,12 +21,13 @@ from pathlib import Path
 from time import monotonic
 from typing import Final
 
-from kvservice.backup.own_snapshot import serving_node
+from kvservice.backup.own_snapshot import OwnData
 from kvservice.cluster.rescued import Rescue
-from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError
 from kvservice.observability.logs import Event, Log
+from kvservice.settings.config import Config
 from kvservice.snapshots.taking import PAUSE_SECONDS, SLICE_KEYS, Snapshots, meta_of
+from kvservice.state_machine.machine import Machine
 from persistence.data_dir import META, DataDir, read_meta
 from persistence.disk import Disk
 from persistence.errors import DiskFailed, StorageError
@@ -141,30 +142,29 @@ class FileWatch:
         except DiskFailed as error:
             return error.errno == ENOENT
 
-    async def rescue(self, replica: Replica) -> None:
+    async def rescue(self, config: Config, machine: Machine, own: OwnData) -> None:
         """Write the keys to a new folder if the memory may hold their last copy, or the next start would miss them."""
         if self._checking is not None:
             self._checking.cancel()
         self._snapshots.abandon()
         if not await asyncio.to_thread(lambda: self._is_deleted() or self._is_vacant()):
             return
-        machine = replica.machine
         try:
-            serving_node(replica)
+            own.serving_node()
             async with asyncio.timeout(PAUSED_SECONDS_MAX):
                 while machine.is_paused:  # noqa: ASYNC110 - the node has stopped, so no other entry follows
                     await asyncio.sleep(PAUSE_SECONDS)
             rescue = Rescue(self._directory.path, machine.index)
-            await self._write(replica, rescue.folder)
+            await self._write(machine, rescue.folder)
         except (RedanError, StorageError, TimeoutError) as error:
             log.error(Event.SNAPSHOT_FAILED, index=machine.index, error=str(error) or "a long write has not ended")
         else:
-            advice = rescue.advice(replica.config)
+            advice = rescue.advice(config)
             log.warning(Event.DATA_RESCUED, directory=str(rescue.folder), index=rescue.last_index, advice=advice)
 
-    async def _write(self, replica: Replica, folder: Path) -> None:
+    async def _write(self, machine: Machine, folder: Path) -> None:
         """Write a snapshot into a folder that `redan restore` takes for a data directory. Raise StorageError."""
-        meta, walk = meta_of(replica.machine), replica.machine.begin_walk()
+        meta, walk = meta_of(machine), machine.begin_walk()
         for name in ("wal", "snapshots"):
             await asyncio.to_thread(self._disk.make_dirs, folder / name)
         failures: list[DiskFailed] = []

@@ -6,7 +6,7 @@ Guarantees: both answer even while the node loads. Probes and metrics report the
 from __future__ import annotations
 
 from kvservice.cluster.members import Members
-from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.replica import Replica
 from kvservice.grpc.metrics import CallMetrics
 from kvservice.grpc.server import ApiServer
 from kvservice.health.metrics import VitalsMetrics
@@ -22,22 +22,46 @@ from kvservice.settings.values import HostPort
 class Planes:
     """gRPC and admin HTTP of one node."""
 
-    def __init__(
-        self, connections: Connections, health: NodeHealth, members: Members, lag: LoopLag, vitals: Vitals
-    ) -> None:
-        self._connections = connections
+    def __init__(self, replica: Replica, health: NodeHealth, members: Members, lag: LoopLag, vitals: Vitals) -> None:
+        self._this_node = this_node = replica.this_node
         self._vitals = vitals
-        self.registry = node_registry(connections.this_node, lag)
-        self._api = ApiServer(connections, health, members, vitals)
-        self._web = WebApplication(connections, vitals, self._api.gate)
-        self._admin = AdminPlane(connections.config.admin_addr, self.registry, health, self._web)
+        self.registry = node_registry(this_node, lag)
+        self._api = ApiServer(
+            replica.machine,
+            replica.this_node,
+            replica.status,
+            replica.ids,
+            replica.timers,
+            replica.client,
+            replica.router,
+            replica.throttle,
+            replica.backpressure,
+            replica.divergence,
+            replica.connections,
+            replica.catch_up,
+            health,
+            members,
+            vitals,
+        )
+        self._web = WebApplication(
+            replica.machine,
+            replica.this_node,
+            replica.status,
+            replica.ids,
+            replica.timers,
+            replica.connections,
+            replica.catch_up,
+            vitals,
+            self._api.gate,
+        )
+        self._admin = AdminPlane(replica.config.admin_addr, self.registry, health, self._web)
         self.registry.register(CallMetrics(self._api.gate))
         self.registry.register(VitalsMetrics(vitals))
 
     async def start(self) -> None:
         """Bind both servers. Raises OSError if an address is unavailable."""
         await self._admin.start()
-        tls, tls_address = self._connections.this_node.client_tls, self._connections.config.admin_tls_addr
+        tls, tls_address = self._this_node.client_tls, self._this_node.config.admin_tls_addr
         if tls is not None and tls_address is not None:
             await self._admin.start_tls(tls_address, tls)
         self._vitals.admin_listens(self._admin.address, self._admin.tls_address)
@@ -55,7 +79,7 @@ class Planes:
 
     def log_opened(self) -> None:
         """Register the log and Raft metrics, now that both exist."""
-        add_log_metrics(self.registry, self._connections.this_node)
+        add_log_metrics(self.registry, self._this_node)
 
     async def stop_api(self) -> None:
         """Finish gRPC calls that run, and close."""

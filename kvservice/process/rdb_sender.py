@@ -18,12 +18,17 @@ from subprocess import PIPE, Popen
 from tempfile import TemporaryFile
 from typing import IO, Final
 
-from kvservice.backup.own_snapshot import POLL_SECONDS, new_snapshot, wait_for_index
+from kvservice.backup.own_snapshot import POLL_SECONDS, OwnData
 from kvservice.commands.internal.backups import BEGIN
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import RedanError, RequestError
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import Encoded, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
+from kvservice.settings.config import Config
 from persistence.errors import StorageError
 
 PIECE_BYTES: Final = 1024 * 1024
@@ -32,14 +37,25 @@ PIECE_BYTES: Final = 1024 * 1024
 class RdbSender:
     """The running transfers of one node."""
 
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
+    def __init__(
+        self,
+        config: Config,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        client: InternalClient,
+        divergence: Divergence,
+        connections: Connections,
+    ) -> None:
+        self._config = config
+        self._client = client
+        self._connections = connections
+        self._own = OwnData(this_node, status, divergence)
         self._converting = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
     def send(self, session: Session) -> Pending:
         """Start a transfer. The reply is the end of the file, or an error in place of all of it."""
-        if self._replica.connections.has_other_shards:
+        if self._connections.has_other_shards:
             raise RequestError("SYNC is not supported with several shards: use `redan export`")
         pending = Pending()
         task = asyncio.ensure_future(self._transfer(session, pending))
@@ -49,7 +65,7 @@ class RdbSender:
 
     async def _transfer(self, session: Session, pending: Pending) -> None:
         try:
-            with TemporaryFile(dir=self._replica.config.data_dir) as file:
+            with TemporaryFile(dir=self._config.data_dir) as file:
                 async with self._converting:
                     if not pending.is_resolved:
                         await self._convert(file)
@@ -61,13 +77,13 @@ class RdbSender:
 
     async def _convert(self, file: IO[bytes]) -> None:
         replies: asyncio.Queue[list[Reply]] = asyncio.Queue(1)
-        self._replica.client.ask(0, [[BEGIN]], replies.put_nowait)
+        self._client.ask(0, [[BEGIN]], replies.put_nowait)
         [index] = await replies.get()
         if isinstance(index, ErrorReply):
             raise index.cause
         assert isinstance(index, int)
-        await wait_for_index(self._replica, index)
-        path = await new_snapshot(self._replica)
+        await self._own.wait_for_index(index)
+        path = await self._own.new_snapshot()
         starting = asyncio.get_running_loop().run_in_executor(None, _start_conversion, path, file)
         try:
             child = await asyncio.shield(starting)

@@ -30,6 +30,7 @@ from typing import Final
 import uvloop
 
 from kvservice.assembly import OwnDuties, Parts, Platform
+from kvservice.backup.own_snapshot import OwnData
 from kvservice.cluster.addresses import ClientPorts
 from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.changed_settings import ChangedSettings
@@ -229,7 +230,15 @@ class Server:
         )
         self.connections.node_commands.scripts.start()
         node.on_config_changed.append(self._config_changed)
-        self.listener = Listener(self.connections, loop)
+        self.listener = Listener(
+            replica.this_node,
+            replica.status,
+            replica.runner,
+            replica.catch_up,
+            parts.new_gate,
+            parts.new_connection,
+            loop,
+        )
         self.lag = LoopLag()
         self.housekeeping = Housekeeping(parts, self.listener, self.lag, loop)
         rules = LocalOnly(replica.config, replica.this_node, replica.status) if is_local_only(config) else None
@@ -261,7 +270,7 @@ class Server:
             disk,
             self._repairs,
         )
-        self.planes = Planes(self.connections, self, members, self.lag, vitals)
+        self.planes = Planes(replica, self, members, self.lag, vitals)
         parts.stats.loop_counts, parts.stats.peer_traffic = LoopMeter(loop).read, peers.traffic
         self.group: RaftGroup = RaftGroup(
             config,
@@ -388,7 +397,14 @@ class Server:
 
     def _ready(self) -> None:
         node = self.parts.this_node
-        node.send_rdb = RdbSender(self.replica).send
+        node.send_rdb = RdbSender(
+            self.replica.config,
+            self.replica.this_node,
+            self.replica.status,
+            self.replica.client,
+            self.replica.divergence,
+            self.replica.connections,
+        ).send
         own = OwnDuties(
             key_memory=self.housekeeping.measure_memory,
             disk_space=self.group.disk_space.tick,
@@ -526,7 +542,8 @@ class Server:
                 await self._finish_pending(max(deadline_s, self.loop.time() + PUT_BACK_SECONDS))
             await self.file_watch.check_before_stop()
         if self._disk_failure is not None:
-            await self.file_watch.rescue(self.replica)
+            own = OwnData(self.replica.this_node, self.replica.status, self.replica.divergence)
+            await self.file_watch.rescue(self.config, self.machine, own)
             self._start_deadline()
         elif not self._has_failed:
             if self.replica.this_node.must_save_at_shutdown:

@@ -24,7 +24,6 @@ from kvservice.errors import (
     TransactionAborted,
 )
 from kvservice.gateway.connection import Connection
-from kvservice.gateway.gate import Gate
 from kvservice.gateway.outbox import Outbox
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
@@ -92,7 +91,7 @@ class SimulatedFront:
         self._poll: Callable[[], None]
         self._is_poll_due = False
         self._limits, self._outbox = Limits(), Outbox(timers.soon)
-        self._gate = Gate(state.connections, self._limits, cast("Any", self))
+        self._gate = state.new_gate(self._limits, cast("Any", self))
         self._gate.poll_ns_max = ENDLESS_NS
         self._gate.report_every_part()
         self._gate.config_changed()
@@ -127,7 +126,7 @@ class SimulatedFront:
 
     def open_session(self, client: Client, incarnation: int) -> FrontSession:
         """Accept a connection."""
-        connection = Connection(self._state.connections, self._limits, cast("Any", self), self._outbox)
+        connection = self._state.new_connection(Connection, self._limits, cast("Any", self), self._outbox)
         session = FrontSession(connection, client, incarnation)
         self._gate.connect(session.served, connection)
         self._sessions[session.socket.fileno()] = session

@@ -92,7 +92,7 @@ def lease_is_checked_once_for_a_poll() -> None:
     from kvservice.gateway.gate import Gate
 
     assert hasattr(Gate, "_begin_read")
-    Gate._begin_read = lambda gate: gate._replica.machine.clock.now_ms
+    Gate._begin_read = lambda gate: gate._machine.clock.now_ms
 
 
 def read_lease_is_checked_before_the_sockets_are_read() -> None:
@@ -102,7 +102,7 @@ def read_lease_is_checked_before_the_sockets_are_read() -> None:
     poll, holds_lease = Gate._poll, FollowerLeaseNode.holds_lease
 
     def check_and_poll(gate):
-        was_held = gate._replica.status.node.holds_lease()
+        was_held = gate._this_node.consensus.holds_lease()
         FollowerLeaseNode.holds_lease = lambda _node: was_held
         try:
             poll(gate)

@@ -11,6 +11,7 @@ Leaves to the caller: connections, TLS, probes and metrics (http/admin).
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -20,6 +21,7 @@ from starlette.types import Receive, Scope, Send
 
 from kvservice.cluster.client import CLUSTER_ID
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.grpc.calls import Gate
 from kvservice.grpc.cluster_ids import check_cluster
@@ -33,6 +35,9 @@ from kvservice.http.api.pages import page_for
 from kvservice.http.api.routes import ROUTES, Route
 from kvservice.http.api.sending import json_response
 from kvservice.http.api.values import Strict
+from kvservice.node.this_node import ThisNode
+from kvservice.protocol.reply import Pending
+from kvservice.state_machine.machine import Machine
 
 ANSWER_SECONDS: Final = 20.0
 """The admin port closes a connection 30 s after its request began, which leaves 10 s to transfer body and response."""
@@ -53,8 +58,26 @@ HEADERS: Final = {
 class WebApplication:
     """The HTTP API and the console of one node."""
 
-    def __init__(self, connections: Connections, vitals: Vitals, gate: Gate) -> None:
+    def __init__(
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        connections: Connections,
+        catch_up: Callable[[], Pending],
+        vitals: Vitals,
+        gate: Gate,
+    ) -> None:
+        self._config = this_node.config
+        self._machine = machine
+        self._this_node = this_node
+        self._status = status
+        self._ids = ids
+        self._timers = timers
         self._connections = connections
+        self._catch_up = catch_up
         self._vitals = vitals
         self._gate = gate
         self._sessions: set[ApiSession] = set()
@@ -80,15 +103,17 @@ class WebApplication:
             session.close()
 
     async def _answer(self, request: Request, route: Route) -> Response:
-        guards.check_host(request, self._connections.config)
+        guards.check_host(request, self._config)
         guards.check_origin(request)
         check_cluster(request.headers.get(CLUSTER_ID, ""), self._gate.cluster_id())
         if route.has_body:
             guards.check_json(request)
-        user = await guards.user_of(request, self._connections.replica, is_status=route.is_status)
+        user = await guards.user_of(
+            request, self._config, self._this_node.permissions, self._status, self._catch_up, is_status=route.is_status
+        )
         request_id, age_ms = request_id_of(request), age_ms_of(request)
         query = query_of(request, route.types.get("query", Strict))
-        bytes_max = body_bytes_max(self._connections.config) if route.has_body else UNUSED_BODY_BYTES_MAX
+        bytes_max = body_bytes_max(self._config) if route.has_body else UNUSED_BODY_BYTES_MAX
         # The session comes first, because the user may change while the body arrives.
         session = self._open_session(request, user)
         try:
@@ -98,7 +123,7 @@ class WebApplication:
                 session.end_in(ANSWER_SECONDS)
                 parts = {"query": query, "body": body_of(body, route.types.get("body", Strict))}
                 arguments = {name: part for name, part in parts.items() if name in route.types}
-                call = Call(self._connections.replica, self._vitals, session, request_id, age_ms)
+                call = Call(self._machine, self._this_node, self._vitals, session, request_id, age_ms)
                 handler = session.task = asyncio.ensure_future(route.handler(call, **arguments))
                 try:
                     result = await _while_wanted(request, handler)
@@ -111,10 +136,18 @@ class WebApplication:
             session.forget()
 
     def _json(self, request: Request, body: msgspec.Struct, status: int) -> Response:
-        return json_response(body, status, self._connections.this_node.buffers, guards.address_of(request))
+        return json_response(body, status, self._this_node.buffers, guards.address_of(request))
 
     def _open_session(self, request: Request, user: bytes) -> ApiSession:
-        session = ApiSession(self._connections, guards.address_of(request), asyncio.get_running_loop())
+        session = ApiSession(
+            self._machine,
+            self._this_node,
+            self._ids,
+            self._timers,
+            self._connections,
+            guards.address_of(request),
+            asyncio.get_running_loop(),
+        )
         session.is_tls = request.scope["scheme"] == "https"
         session.begin(user)
         self._sessions.add(session)

@@ -73,10 +73,10 @@ async def run_line(call: Call, body: LineRequest) -> LineResult:
     args = _arguments(body.line)
     if args[0].upper() == b"SELECT" and len(args) == 2:
         call.require(*args)
-        return LineResult("OK", False, selected_database(call.replica.machine.context, args))
+        return LineResult("OK", False, selected_database(call.machine.context, args))
     call.select(body.db)
     _check_connection(call, args)
-    spec = call.replica.table.spec_for(checked(call, args))
+    spec = call.table.spec_for(checked(call, args))
     _check_wait(spec, args)
     if spec.name in DESTRUCTIVE and not body.confirmed:
         raise HttpError(409, "NOT_CONFIRMED", DESTRUCTIVE[spec.name].format(db=body.db, node=call.config.name))
@@ -100,8 +100,8 @@ def _check_connection(call: Call, args: Args) -> None:
     name = args[0].upper()
     if name == b"AUTH":
         raise RequestError("AUTH does not work here. Sign in to run commands as another user.")
-    if needs_connection(args, call.replica.table):
-        shown = call.replica.table.spec_for(args).name.upper().replace("|", " ")
+    if needs_connection(args, call.table):
+        shown = call.table.spec_for(args).name.upper().replace("|", " ")
         advice = (
             "redis-cli, or EVAL to run commands atomically" if name in (b"MULTI", b"EXEC", b"WATCH") else "redis-cli"
         )

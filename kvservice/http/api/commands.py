@@ -110,7 +110,7 @@ async def reply_of(call: Call, args: Args) -> Reply:
 
 def _error_of(call: Call, args: Args, error: RedanError) -> RedanError:
     """Return the error to report. A failed script is marked as possibly applied: as in Redis, its writes stay."""
-    spec = call.replica.table.spec_for(args)
+    spec = call.table.spec_for(args)
     if spec.is_script and spec.is_write and not isinstance(error, (ScriptMissing, ScriptStopped)):
         return HttpError(status_of(error), failure_of(error).error.code, error.text, "unknown")
     return error
@@ -124,10 +124,10 @@ def _check_count(commands: list[Command]) -> None:
 def checked(call: Call, args: Args) -> Args:
     """Return a command if this request may run it. Raises RequestError."""
     name = args[0].upper()
-    if name in call.replica.table.connection_names:
+    if name in call.table.connection_names:
         hint = {b"SELECT": "; set the field db", b"MULTI": "; use /v1/transaction"}.get(name, "")
         raise RequestError(f"'{name.decode()}' needs a Redis connection{hint}")
-    if (error := refusal(args, call.config, call.replica.table)) is not None:
+    if (error := refusal(args, call.config, call.table)) is not None:
         raise error
     call.require(*args)
     return args
@@ -136,7 +136,7 @@ def checked(call: Call, args: Args) -> Args:
 def _branch(call: Call, commands: list[Command], field: str) -> list[Args]:
     branch = [checked(call, [*map(from_json, command)]) for command in commands]
     for position, args in enumerate(branch):
-        spec = call.replica.table.spec_for(args)
+        spec = call.table.spec_for(args)
         if not spec.is_data or "no_multi" in spec.flags:
             raise InvalidField(f"{field}[{position}]", f"'{spec.name}' cannot be part of a transaction")
     return branch

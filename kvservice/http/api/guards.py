@@ -14,17 +14,20 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Callable
 from ipaddress import ip_address
 from typing import Final
 
 from starlette.requests import Request
 
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Loading, WrongPassword
 from kvservice.grpc.callers import authenticated, await_new_password
 from kvservice.http.admin import AUTHENTICATED, CERTIFICATE
 from kvservice.http.api.errors import HttpError
 from kvservice.node.acl.certificate_users import await_new_user, user_named_by
+from kvservice.node.acl.users import Permissions
+from kvservice.protocol.reply import Pending
 from kvservice.security.protected_mode import is_loopback
 from kvservice.settings.config import Config
 from kvservice.settings.values import HostPort
@@ -71,22 +74,30 @@ def check_json(request: Request) -> None:
         raise HttpError(415, "NOT_JSON", "Send the header 'Content-Type: application/json', as `curl --json` does.")
 
 
-async def user_of(request: Request, replica: Replica, *, is_status: bool = False) -> bytes:
+async def user_of(
+    request: Request,
+    config: Config,
+    permissions: Permissions,
+    status: ReplicaStatus,
+    catch_up: Callable[[], Pending],
+    *,
+    is_status: bool = False,
+) -> bytes:
     """Authenticate the request and return the user name. Raises NoAuthentication, WrongPassword, Loading, HttpError.
 
     The status is also shown to a remote user without a password, and, as INFO is, while the node loads.
     """
-    if isinstance(replica.status.refusal, Loading) and not is_status:
+    if isinstance(status.refusal, Loading) and not is_status:
         raise Loading  # users and their passwords are part of what is being loaded
-    permissions, address = replica.this_node.permissions, address_of(request)
+    permissions, address = permissions, address_of(request)
     authorization = request.headers.get("authorization")
     certificate_user = b""
     if authorization is None:
-        certificate_user = user_named_by(replica.config, request.scope["state"].get(CERTIFICATE))
-        await await_new_user(permissions, replica.catch_up, certificate_user)
+        certificate_user = user_named_by(config, request.scope["state"].get(CERTIFICATE))
+        await await_new_user(permissions, catch_up, certificate_user)
     else:
         authorization = authorization.encode("latin-1").decode("utf-8", "replace")
-        await await_new_password(permissions, replica.catch_up, authorization, address)
+        await await_new_password(permissions, catch_up, authorization, address)
     try:
         name = authenticated(permissions, authorization, address, certificate_user)
     except WrongPassword as error:

@@ -103,7 +103,7 @@ async def get_history(call: Call) -> History:
 async def get_figures(call: Call) -> Figures:
     """Get the INFO fields of this node."""
     call.require(b"INFO")
-    reading = Reading(call.replica.this_node)
+    reading = Reading(call.this_node)
     return Figures(call.config.name, {section.lower(): dict(section_fields(section, reading)) for section in FIGURES})
 
 
@@ -140,7 +140,7 @@ async def list_backups(call: Call) -> BackupList:
         BackupRow(
             one.time_ms // 1000, one.target, one.size_bytes, one.snapshot_index, one.log_index, one.log_time_ms // 1000
         )
-        for one in call.replica.machine.tables.of(BackupTable).backups
+        for one in call.machine.tables.of(BackupTable).backups
     ]
     return BackupList(rows)
 

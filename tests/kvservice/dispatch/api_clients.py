@@ -34,11 +34,36 @@ class ApiClients:
 
     async def _start(self) -> None:
         node = self._node
-        self._server = ApiServer(node.connections, Readiness(), Members(node.config.name, Addresses(""), "c0ffee"))
+        self._server = ApiServer(
+            node.replica.machine,
+            node.replica.this_node,
+            node.replica.status,
+            node.replica.ids,
+            node.replica.timers,
+            node.replica.client,
+            node.replica.router,
+            node.replica.throttle,
+            node.replica.backpressure,
+            node.replica.divergence,
+            node.replica.connections,
+            node.replica.catch_up,
+            Readiness(),
+            Members(node.config.name, Addresses(""), "c0ffee"),
+        )
         await self._server.start()
         self._channel = grpc.aio.insecure_channel(str(self._server.address))
         self._stub = kv_pb2_grpc.KVServiceStub(self._channel)
-        application = WebApplication(node.connections, None, self._server.gate)
+        application = WebApplication(
+            node.replica.machine,
+            node.replica.this_node,
+            node.replica.status,
+            node.replica.ids,
+            node.replica.timers,
+            node.replica.connections,
+            node.replica.catch_up,
+            None,
+            self._server.gate,
+        )
 
         async def served(scope, receive, send) -> None:
             await application(scope | {"state": {ABORT: lambda: None, AUTHENTICATED: lambda: None}}, receive, send)

@@ -8,7 +8,6 @@ from contextlib import suppress
 from types import SimpleNamespace
 
 from kvservice.gateway.connection import Connection
-from kvservice.gateway.gate import Gate
 from kvservice.gateway.outbox import Outbox
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.limits import Limits
@@ -118,7 +117,7 @@ class SteppedNode:
             time=lambda: 0.0,
         )
         self._limits, self._outbox = Limits(), Outbox(node.soon.append)
-        self.gate = Gate(node.connections, self._limits, self._loop) if has_front else None
+        self.gate = node.new_gate(self._limits, self._loop) if has_front else None
         if self.gate is not None:
             self.gate.config_changed()
         self.clients = []
@@ -128,7 +127,7 @@ class SteppedNode:
         raise context["exception"]
 
     def connect(self):
-        connection = CountingConnection(self.node.connections, self._limits, self._loop, self._outbox)
+        connection = self.node.new_connection(CountingConnection, self._limits, self._loop, self._outbox)
         self.clients.append((PythonClient if self.gate is None else FrontClient)(self, connection))
         return self.clients[-1]
 

@@ -28,7 +28,7 @@ class Client(Wire):
         super().__init__()
         self.unread, self.is_paused = text, False
         loop = asyncio.get_running_loop()
-        self.connection = Connection(node.connections, Limits(), loop, Outbox(loop.call_soon), logins)
+        self.connection = node.new_connection(Connection, Limits(), loop, Outbox(loop.call_soon), logins)
         self.connection.connection_made(self)
 
     def pause_reading(self):

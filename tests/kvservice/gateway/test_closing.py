@@ -65,7 +65,18 @@ def test_node_resumes_reading_from_connection_once_its_queued_commands_are_submi
 
 def test_client_is_not_idle_while_it_waits_for_a_reply_or_reads_one():
     node = SteppedNode(has_front=False, timeout=5)
-    listener, client = Listener(node.node.connections, node._loop), node.connect()
+    listener, client = (
+        Listener(
+            node.node.replica.this_node,
+            node.node.replica.status,
+            node.node.replica.runner,
+            node.node.replica.catch_up,
+            node.node.new_gate,
+            node.node.new_connection,
+            node._loop,
+        ),
+        node.connect(),
+    )
     client.send([[b"SET", b"key", b"value"]])
     listener.close_idle(100)
     node.settle()

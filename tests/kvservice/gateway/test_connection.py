@@ -71,7 +71,7 @@ def small_node() -> FakeNode:
 
 
 def connected(node: FakeNode, loop: asyncio.AbstractEventLoop) -> tuple[Connection, Wire]:
-    connection, wire = Connection(node.connections, Limits(), loop, Outbox(loop.call_soon)), Wire()
+    connection, wire = node.new_connection(Connection, Limits(), loop, Outbox(loop.call_soon)), Wire()
     connection.connection_made(wire)
     return connection, wire
 
@@ -129,7 +129,7 @@ def test_partly_received_command_counts_toward_connection_memory(loop: asyncio.A
 def test_client_that_queues_unbounded_transaction_is_closed_at_buffer_limit(loop: asyncio.AbstractEventLoop) -> None:
     node, limits = small_node(), Limits(1 << 20, 1 << 20)
     budget_bytes = node.replica.this_node.budget.all_clients_bytes_max
-    client, other = [Connection(node.connections, limits, loop, Outbox(loop.call_soon)) for _ in range(2)]
+    client, other = [node.new_connection(Connection, limits, loop, Outbox(loop.call_soon)) for _ in range(2)]
     for each in (client, other):
         each.connection_made(Wire())
     client.data_received(b"*1\r\n$5\r\nMULTI\r\n")

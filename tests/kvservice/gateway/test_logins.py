@@ -37,7 +37,7 @@ async def test_login_timeout_closes_only_unauthenticated_connections(tmp_path, m
 
 def caller_of(node):
     loop, wire = asyncio.get_running_loop(), Wire()
-    connection = Connection(node.connections, Limits(), loop, Outbox(loop.call_soon), logins.Logins())
+    connection = node.new_connection(Connection, Limits(), loop, Outbox(loop.call_soon), logins.Logins())
     connection.connection_made(wire)
     return connection, wire
 

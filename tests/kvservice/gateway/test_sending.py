@@ -86,7 +86,7 @@ class Loop:
 
 def connected(node, request=b""):
     loop, wire = Loop(node), Wire()
-    connection = Connection(node.connections, Limits(), loop, Outbox(loop.call_soon))
+    connection = node.new_connection(Connection, Limits(), loop, Outbox(loop.call_soon))
     connection.connection_made(wire)
     connection.data_received(request)
     settle(node)

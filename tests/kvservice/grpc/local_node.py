@@ -103,7 +103,22 @@ class LocalNode(LoneParts):
         members.cluster_id = CLUSTER_ID
         peers = {member.name: str(member.address) for member in self.config.members}
         members.configuration_changed(Configuration(tuple(sorted(peers)), addresses=peers), 0)
-        self.api = ApiServer(self.connections, self.health, members)
+        self.api = ApiServer(
+            self.replica.machine,
+            self.replica.this_node,
+            self.replica.status,
+            self.replica.ids,
+            self.replica.timers,
+            self.replica.client,
+            self.replica.router,
+            self.replica.throttle,
+            self.replica.backpressure,
+            self.replica.divergence,
+            self.replica.connections,
+            self.replica.catch_up,
+            self.health,
+            members,
+        )
         self._running_since_ns: int | None = None
 
     def _monotonic_ms(self) -> int:

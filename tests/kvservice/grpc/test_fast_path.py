@@ -282,7 +282,16 @@ class Ear(ApiSession):
 
 async def test_monitor_shows_client_address_of_grpc_calls(node: Node, groups: Groups) -> None:
     running, client = node
-    ear = Ear(running.connections, "", asyncio.get_running_loop())
+    replica = running.replica
+    ear = Ear(
+        replica.machine,
+        replica.this_node,
+        replica.ids,
+        replica.timers,
+        replica.connections,
+        "",
+        asyncio.get_running_loop(),
+    )
     running.connections.monitors.add(ear)
     await asyncio.gather(*(client.kv.Set(set_request(b"k%d" % at)) for at in range(3)))
     await until(lambda: ear.heard.count(b"\r\n") == 3)

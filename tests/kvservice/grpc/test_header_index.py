@@ -32,7 +32,15 @@ def count_in(reply):
 
 
 def session_on(node):
-    session = ApiSession(node.connections, "127.0.0.1:1", asyncio.get_running_loop())
+    session = ApiSession(
+        node.replica.machine,
+        node.replica.this_node,
+        node.replica.ids,
+        node.replica.timers,
+        node.replica.connections,
+        "127.0.0.1:1",
+        asyncio.get_running_loop(),
+    )
     session.begin(b"default")
     return session
 

@@ -17,7 +17,7 @@ def test_measuring_slot_sizes_yields_to_event_loop_between_reads(monkeypatch):
     async def scenario():
         async with serving() as (node, client):
             await client.execute(b"SET", b"key", b"value")
-            service = ShardService(node.api._backend)
+            service = ShardService(node.replica.status, node.replica.client, node.api._backend)
             await service._ask(0, [PREPARE, CLUSTER_ID.encode()])
             events = []
             ask = node.replica.client.ask

@@ -267,7 +267,7 @@ async def test_new_password_is_enforced_on_already_open_grpc_connection(change):
 async def test_follower_accepts_new_password_over_grpc_after_catching_up(has_front, monkeypatch):
     async with serving(grpc_front=has_front, requirepass="old") as (node, client):
         waits = []
-        monkeypatch.setattr(node.replica, "catch_up", lambda: waits.append(Pending()) or waits[-1])
+        monkeypatch.setattr(node.api.unauthenticated, "_catch_up", lambda: waits.append(Pending()) or waits[-1])
         with monkeypatch.context() as follower:
             follower.setattr(node.replica.router, "is_forwarding", True)
             short, long = (client.kv.Set(kv_pb2.SetRequest(value=bytes(size)), metadata=RIGHT) for size in (9, 9000))

@@ -34,7 +34,15 @@ class Stream:
 
     def __init__(self, node: FakeNode, loop: asyncio.AbstractEventLoop, key: bytes) -> None:
         self.key, self.sent = key, 0
-        self.session = ApiSession(node.connections, "127.0.0.1:50000", loop)
+        self.session = ApiSession(
+            node.replica.machine,
+            node.replica.this_node,
+            node.replica.ids,
+            node.replica.timers,
+            node.replica.connections,
+            "127.0.0.1:50000",
+            loop,
+        )
         self.session.sends_pipelines = self.session.is_ordered = True
         self._batches: list[tuple[list[bool], asyncio.Future[list[Reply]]]] = []
 

@@ -156,7 +156,9 @@ def test_proxied_http_requests_need_password_even_without_protected_mode(http, r
 
 async def user_from(host, replica, *headers):
     scope = {"type": "http", "client": (host, 1), "headers": headers, "state": {guards.AUTHENTICATED: lambda: None}}
-    return await guards.user_of(Request(scope), replica)
+    return await guards.user_of(
+        Request(scope), replica.config, replica.this_node.permissions, replica.status, replica.catch_up
+    )
 
 
 def replica_with(refusal=None, **settings):
