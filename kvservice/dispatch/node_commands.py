@@ -21,6 +21,8 @@ from time import perf_counter_ns
 
 from kvservice.commands.internal.blocked_clients import COMMAND_AT
 from kvservice.dispatch.admission import ANSWERED, answered
+from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.lock_calls import LockCalls
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import MixedTransaction
 from kvservice.dispatch.clients.pubsub import SUBSCRIBING, PubSub
@@ -28,8 +30,17 @@ from kvservice.dispatch.clients.tracking import Tracking
 from kvservice.dispatch.clients.wait_replicas import Answer, IsEnough, ReplicaWait
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.deferred import Deferred
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.earlier_writes import EarlierWrites
+from kvservice.dispatch.holds import Holds
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
+from kvservice.dispatch.pauses import Pauses
+from kvservice.dispatch.room import Room
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.host import ScriptHost
+from kvservice.dispatch.slicing.dataset_walks import DatasetWalks
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import RedanError, Unblocked
 from kvservice.node.commands.pipelining import independent_commands
 from kvservice.node.ports import ServerCall, ServicePort
@@ -38,6 +49,7 @@ from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import LEADER_ONLY, Hold, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.state_machine.machine import Machine
 
 
 class NodeCall:
@@ -56,23 +68,67 @@ class NodeCommands:
     """Runs the node commands of all sessions, and gives their handlers what they need of dispatch."""
 
     def __init__(
-        self, replica: Replica, watches: ClientWatches, pubsub: PubSub, monitors: Monitors, tracking: Tracking
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        client: InternalClient,
+        runner: Runner,
+        router: Router,
+        holds: Holds,
+        pauses: Pauses,
+        room: Room,
+        admitted_writes: AdmittedWrites,
+        dataset_walks: DatasetWalks,
+        earlier_writes: EarlierWrites,
+        blocked: BlockedClients,
+        lock_calls: LockCalls,
+        catch_up: Callable[[], Pending],
+        watches: ClientWatches,
+        pubsub: PubSub,
+        monitors: Monitors,
+        tracking: Tracking,
     ) -> None:
-        self._replica = replica
-        self._run = replica.runner.run_node_command
+        self._table = this_node.table
+        self._machine = machine
+        self._stats = this_node.stats
+        self._this_node = this_node
+        self._status = status
+        self._ids = ids
+        self._timers = timers
+        self._client = client
+        self._router = router
+        self._holds = holds
+        self._pauses = pauses
+        self._blocked = blocked
+        self._run = runner.run_node_command
         self._watches = watches
         self._pubsub = pubsub
         self._monitors = monitors
         self._tracking = tracking
-        self._independent = independent_commands(replica.table)
-        self.scripts = ScriptHost(replica, monitors, partial(NodeCall, self, replica.this_node))
+        self._independent = independent_commands(this_node.table)
+        self.scripts = ScriptHost(
+            machine,
+            this_node,
+            status,
+            ids,
+            timers,
+            runner,
+            router,
+            room,
+            admitted_writes,
+            monitors,
+            partial(NodeCall, self, this_node),
+        )
         # The members of ServicePort that another object implements as they are.
-        self.ask = replica.client.ask
-        self.catch_up = replica.catch_up
-        self.earlier_writes = replica.earlier_writes
-        self.unpause = replica.pauses.unpause
-        self.digest = replica.dataset_walks.digest
-        self.wait_for_lock = replica.lock_calls.wait
+        self.ask = client.ask
+        self.catch_up = catch_up
+        self.earlier_writes = earlier_writes
+        self.unpause = pauses.unpause
+        self.digest = dataset_walks.digest
+        self.wait_for_lock = lock_calls.wait
         self.subscribe = pubsub.subscribe
         self.unsubscribe = pubsub.unsubscribe
         self.track = tracking.track
@@ -81,12 +137,11 @@ class NodeCommands:
 
     def serve(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> bool:
         """Run a node command or start a blocking command; return False if the session is now held or closed."""
-        replica = self._replica
         if session.subscribed_names:
             # Messages from before a HELLO or a RESET belong before its reply, in the protocol that was in use.
             self._pubsub.send_messages()
-        call = NodeCall(self, replica.this_node, session)
-        reply = replica.blocked.wait(session, spec, args) if spec.is_data else self._run(call, spec, args, arrived_ns)
+        call = NodeCall(self, self._this_node, session)
+        reply = self._blocked.wait(session, spec, args) if spec.is_data else self._run(call, spec, args, arrived_ns)
         if isinstance(reply, Pending):
             self._hold(call, reply)
             return False
@@ -98,7 +153,7 @@ class NodeCommands:
             return False
         if spec.name == "client|caching":
             # With shards, it closes a connection to the plain port.
-            return session.routing is not Routing.RELAYED or self._replica.this_node.shard_map.plan is None
+            return session.routing is not Routing.RELAYED or self._this_node.shard_map.plan is None
         return spec in self._independent or (spec.name == "select" and not changes_database(session, spec, args))
 
     def may_join_call(
@@ -108,14 +163,13 @@ class NodeCommands:
 
         ``is_first``: all earlier commands are answered. ``has_scripts``: the call may contain scripts.
         """
-        replica = self._replica
-        router = replica.router
-        status = replica.status
+        router = self._router
+        status = self._status
         if not session.may_subscribe or session.is_monitor:
             return not is_first and self.is_independent(session, spec, args)
         if spec.name in SUBSCRIBING:
             # The report is a write that skips admission. Beside a script it would run on a draft, and not take effect.
-            is_limited = status.refusal is not None or status.is_cut_off or replica.pauses.is_paused
+            is_limited = status.refusal is not None or status.is_cut_off or self._pauses.is_paused
             may_write = router.may_write(session) and not (has_scripts or is_limited or status.is_log_behind())
             return may_write and self._pubsub.may_join_call(session, spec, args)
         if is_first:
@@ -127,12 +181,12 @@ class NodeCommands:
     def join_call(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> tuple[CommandSpec, Args]:
         """Begin or run a node command that does not wait, and return what stands for it in the call."""
         if spec.name in SUBSCRIBING:
-            self._replica.stats.ran(spec, 1, 0, 0)
+            self._stats.ran(spec, 1, 0, 0)
             return self._pubsub.join_call(session, spec, args)
         if spec.name == "client|reply":
             session.deferred += 1
             return ANSWERED, Deferred(answered(OK), partial(self._serve_at_turn, session, spec, args))
-        reply = self._run(NodeCall(self, self._replica.this_node, session), spec, args, arrived_ns)
+        reply = self._run(NodeCall(self, self._this_node, session), spec, args, arrived_ns)
         assert not isinstance(reply, Pending), "an independent command must answer at once"
         return ANSWERED, answered(reply)
 
@@ -142,13 +196,12 @@ class NodeCommands:
 
     def run_for_peer(self, args: Args) -> Pending:
         """Run a CLIENT command that another node has admitted. That node counts it and shows it to monitors."""
-        replica = self._replica
         pending = Pending()
-        session = replica.client.new_session(0)
+        session = self._client.new_session(0)
         session.is_for_peer = True
         try:
-            call = NodeCall(self, replica.this_node, session)
-            reply: Reply | Pending = replica.machine.delegate(call, replica.table.spec_for(args), args)
+            call = NodeCall(self, self._this_node, session)
+            reply: Reply | Pending = self._machine.delegate(call, self._table.spec_for(args), args)
         except RedanError as error:
             reply = ErrorReply(error)
         if isinstance(reply, Pending):
@@ -160,16 +213,16 @@ class NodeCommands:
         """Block a client whose pop the front has batched as the REDAN.WAIT in ``text``; return the wait's session."""
         [wait] = decode_commands(text)
         session.last_command = wait[COMMAND_AT].decode().lower()
-        reply, caller = self._replica.blocked.adopt(session, wait, snapshots)
+        reply, caller = self._blocked.adopt(session, wait, snapshots)
         self.await_reply(session, reply)
         return caller
 
     def await_reply(self, session: Session, reply: Pending) -> None:
         """Hold a session until a reply comes, and then deliver it."""
-        self._hold(NodeCall(self, self._replica.this_node, session), reply)
+        self._hold(NodeCall(self, self._this_node, session), reply)
 
     def _hold(self, call: ServerCall, reply: Pending) -> None:
-        self._replica.holds.hold(call.session, Hold.REPLY)
+        self._holds.hold(call.session, Hold.REPLY)
         call.session.awaited = reply
         reply.then(lambda late: self._resolved(call, late))
 
@@ -183,7 +236,7 @@ class NodeCommands:
     def _resolved(self, call: ServerCall, reply: Reply) -> None:
         session = call.session
         session.awaited = None
-        self._replica.holds.release_soon(session, Hold.REPLY)
+        self._holds.release_soon(session, Hold.REPLY)
         if not session.is_closed:
             self._answer(call, reply)
 
@@ -191,11 +244,11 @@ class NodeCommands:
 
     def after(self, seconds: float, act: Callable[[], None]) -> None:
         """Call ``act`` on the event loop after a delay."""
-        self._replica.timers.after(seconds, act)
+        self._timers.after(seconds, act)
 
     def pause(self, timeout_ms: int, writes_only: bool) -> None:
         """Pause all commands, or only writes. The timeout counts from when the earlier writes are answered."""
-        begin_timeout = self._replica.pauses.pause_until_answered(timeout_ms, writes_only)
+        begin_timeout = self._pauses.pause_until_answered(timeout_ms, writes_only)
         self.earlier_writes.await_all()
         self.earlier_writes.then(lambda _have_ended: begin_timeout())
 
@@ -205,14 +258,14 @@ class NodeCommands:
         session.add_recheck(self._recheck_monitor)
 
     def _recheck_monitor(self, session: Session) -> None:
-        spec = self._replica.table.by_name[b"MONITOR"]
+        spec = self._table.by_name[b"MONITOR"]
         if session.is_monitor and session.forbids is not None and (error := session.forbids(spec, [b"MONITOR"])):
             session.revoke(error)
 
     def unblock(self, session: Session, *, by_error: bool) -> Reply | Pending:
         """End a client's wait as if it had timed out, or with an error. The reply is 1 if it was waiting, else 0."""
-        if self._replica.blocked.waits(session):
-            return self._replica.blocked.unblock(session, by_error=by_error)
+        if self._blocked.waits(session):
+            return self._blocked.unblock(session, by_error=by_error)
         awaited = session.awaited
         if awaited is None or awaited.give_up is None:
             return 0
@@ -226,12 +279,23 @@ class NodeCommands:
         self, session: Session, args: Args, timeout_ms: int, answer: Answer, is_enough: IsEnough
     ) -> Pending:
         """Wait until other members have the session's writes, for WAIT and WAITAOF."""
-        return ReplicaWait(self._replica, session, args, timeout_ms, answer, is_enough).pending
+        return ReplicaWait(
+            self._this_node,
+            self._status,
+            self._ids,
+            self._timers,
+            self._router,
+            session,
+            args,
+            timeout_ms,
+            answer,
+            is_enough,
+        ).pending
 
     def run_transaction(self, call: ServerCall) -> Pending:
         """Run a queued transaction that contains node commands."""
         self._tracking.remember_transaction(call.session)
-        return MixedTransaction(call, self._watches, self._replica.client, self._run).begin()
+        return MixedTransaction(call, self._watches, self._client, self._run).begin()
 
     def end_feeds(self, session: Session) -> None:
         """Stop all pushes to a session: Pub/Sub messages, MONITOR lines and invalidations."""

@@ -1,6 +1,6 @@
 """The small objects that all parts of a replica share: its status, its clocks and timers, and its source of ids.
 
-Each part gets those that it needs in its constructor, so that none has to import the replica (dispatch/replica).
+Each part gets those that it needs in its constructor (assembly/replica).
 """
 
 from __future__ import annotations

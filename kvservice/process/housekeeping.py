@@ -16,7 +16,7 @@ from functools import partial
 from time import time
 from typing import Final
 
-from kvservice.assembly import Parts
+from kvservice.assembly.node import Parts
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
 from kvservice.keyspace.slots import SLOT_RANGES
@@ -48,7 +48,10 @@ class Housekeeping:
     def __init__(self, parts: Parts, listener: Listener, lag: LoopLag, loop: asyncio.AbstractEventLoop) -> None:
         self._parts = parts
         self._connections = parts.connections
-        self._replica = parts.replica
+        self._machine = parts.machine
+        self._stats = parts.stats
+        self._this_node = parts.this_node
+        self._wall_clock_ms = parts.replica.timers.wall_clock_ms
         self._lag = lag
         self._listener = listener
         self._loop = loop
@@ -70,7 +73,7 @@ class Housekeeping:
         self._duties = Duties(
             self._parts.platform.on_failed_duty,
             wall_clock=self._watch_clock,
-            between_entries=partial(self._replica.machine.between_entries, self._work_between_entries),
+            between_entries=partial(self._machine.between_entries, self._work_between_entries),
             statistics=self._sample,
             process_memory=self._parts.memory_watch.tick,
             idle_clients=self._close_idle,
@@ -103,8 +106,8 @@ class Housekeeping:
         late_s, seconds = max(0.0, self._loop.time() - self.due_s), TICK_SECONDS
         try:
             self._lag.note(late_s)
-            if not self._replica.stats.is_cron_paused:
-                self._replica.stats.latency.note("event-loop", late_s * 1000)
+            if not self._stats.is_cron_paused:
+                self._stats.latency.note("event-loop", late_s * 1000)
                 gc_policy.allow_full(False)
                 self._duties.run()
             seconds = self._rest_seconds()
@@ -114,9 +117,9 @@ class Housekeeping:
 
     def _rest_seconds(self) -> float:
         """Return the seconds until the next tick: TICK_SECONDS unless the node is idle."""
-        replica, machine = self._replica, self._replica.machine
-        work = replica.stats.commands_processed, machine.index, replica.stats.expired_keys
-        if work != self._work_seen or replica.stats.over_limit_now_ms or replica.stats.is_cron_paused:
+        machine = self._machine
+        work = self._stats.commands_processed, machine.index, self._stats.expired_keys
+        if work != self._work_seen or self._stats.over_limit_now_ms or self._stats.is_cron_paused:
             self._work_seen = work
             self._idle_ticks = 0
             self._ranges_due = SLOT_RANGES * ROUNDS_UNSEEN
@@ -126,14 +129,13 @@ class Housekeeping:
         deadlines = [
             due for each in machine.databases if each.expiry_count and (due := each.expiry.next_expiry_ms()) is not None
         ]
-        left_s = (min(deadlines) - replica.runner.wall_clock_ms()) / 1000 if deadlines else REST_SECONDS
+        left_s = (min(deadlines) - self._wall_clock_ms()) / 1000 if deadlines else REST_SECONDS
         return min(REST_SECONDS, max(TICK_SECONDS, left_s))
 
     def _sample(self) -> None:
-        replica = self._replica
-        replica.stats.latency.note("aof-fsync-always", replica.this_node.wal_stats.take_longest_sync_seconds() * 1000)
+        self._stats.latency.note("aof-fsync-always", self._this_node.wal_stats.take_longest_sync_seconds() * 1000)
         if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
-            replica.stats.sample(self._loop.time(), replica.machine.memory.used_bytes)
+            self._stats.sample(self._loop.time(), self._machine.memory.used_bytes)
 
     def _close_idle(self) -> None:
         if (now_s := self._loop.time()) >= self._idle_due_s:
@@ -152,7 +154,7 @@ class Housekeeping:
         ticks = max(1, min(REST_TICKS, round((now_s - self._measured_s) / TICK_SECONDS)))
         self._measured_s = now_s
         for _ in range(min(ticks, self._ranges_due)):
-            self._replica.machine.memory.refresh_range()
+            self._machine.memory.refresh_range()
             self._ranges_due -= 1
 
     def _watch_clock(self) -> None:

@@ -5,8 +5,8 @@ Guarantees: both answer even while the node loads. Probes and metrics report the
 
 from __future__ import annotations
 
+from kvservice.assembly.replica import ReplicaParts
 from kvservice.cluster.members import Members
-from kvservice.dispatch.replica import Replica
 from kvservice.grpc.metrics import CallMetrics
 from kvservice.grpc.server import ApiServer
 from kvservice.health.metrics import VitalsMetrics
@@ -22,7 +22,9 @@ from kvservice.settings.values import HostPort
 class Planes:
     """gRPC and admin HTTP of one node."""
 
-    def __init__(self, replica: Replica, health: NodeHealth, members: Members, lag: LoopLag, vitals: Vitals) -> None:
+    def __init__(
+        self, replica: ReplicaParts, health: NodeHealth, members: Members, lag: LoopLag, vitals: Vitals
+    ) -> None:
         self._this_node = this_node = replica.this_node
         self._vitals = vitals
         self.registry = node_registry(this_node, lag)

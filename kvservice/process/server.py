@@ -29,7 +29,7 @@ from typing import Final
 
 import uvloop
 
-from kvservice.assembly import OwnDuties, Parts, Platform
+from kvservice.assembly.node import OwnDuties, Parts, Platform
 from kvservice.backup.own_snapshot import OwnData
 from kvservice.cluster.addresses import ClientPorts
 from kvservice.cluster.bootstrap import BootstrapRefused
@@ -228,7 +228,7 @@ class Server:
         self.changed_settings = ChangedSettings(
             replica.config, replica.this_node, replica.timers, record, lambda write: loop.run_in_executor(None, write)
         )
-        self.connections.node_commands.scripts.start()
+        self.replica.node_commands.scripts.start()
         node.on_config_changed.append(self._config_changed)
         self.listener = Listener(
             replica.this_node,
@@ -253,7 +253,7 @@ class Server:
         node.fixed_lastsave_s = max(existing_files(self._redis_files).values(), default=0)
         view = GroupView(replica.machine, replica.status, replica.divergence, members, peers.liveness)
         users = UserSync(replica.this_node, replica.status, replica.timers, replica.earlier_writes, members, peers)
-        requests = ClientRequests(members, peers, self.connections.node_commands.run_for_peer)
+        requests = ClientRequests(members, peers, self.replica.node_commands.run_for_peer)
         self.vitals = vitals = Vitals(
             replica.machine,
             replica.this_node,
@@ -437,7 +437,7 @@ class Server:
             self.housekeeping.wake()
             return
         self._is_announced = True
-        node = self.replica.node
+        node = self.replica.status.node
         keys = sum(database.key_count for database in self.machine.databases)
         log.info(Event.NODE_READY, term=node.term, index=node.applied_index, leader=node.leader_id, keys=keys)
 
@@ -567,10 +567,10 @@ class Server:
             self._exit_code = EXIT_STORAGE
         else:
             if seal and has_log:
-                log.info(Event.LOG_SEALED, last_index=self.replica.node.last_index)
+                log.info(Event.LOG_SEALED, last_index=self.replica.status.node.last_index)
 
     async def _finish_pending(self, deadline_s: float) -> None:
-        node, forwarder, router = self.replica.node, self.replica.forwarder, self.replica.router
+        node, forwarder, router = self.replica.status.node, self.replica.forwarder, self.replica.router
         while (left := router.calls_open + node.proposals_pending + forwarder.calls_pending) and not self._has_failed:
             if self.loop.time() > deadline_s:
                 log.warning(Event.DRAIN_TIMED_OUT, proposals=left)

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from time import monotonic, time_ns
 from typing import Any, cast
 
-from kvservice.assembly import OwnDuties, Parts, Platform
+from kvservice.assembly.node import OwnDuties, Parts, Platform
 from kvservice.node.components import NO_OTHER_MEMBERS, no_other_shards
 from kvservice.node.duties import raise_again
 from kvservice.node.starting import StartingGroup
@@ -196,7 +196,7 @@ class FakeNode(LoneParts):
 
     def peer(self) -> Peer:
         """Return a new caller."""
-        peer = Peer(self.connections.next_session_id())
+        peer = Peer(self.replica.ids.next_session_id())
         peer.authenticated = not self.config.requirepass
         self.replica.this_node.sessions[peer.id] = peer
         return peer

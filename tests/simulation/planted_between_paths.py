@@ -14,11 +14,11 @@ from contextlib import AbstractContextManager, contextmanager
 from textwrap import dedent
 from unittest.mock import patch
 
+from kvservice.assembly.replica import ReplicaParts
 from kvservice.dispatch.admitter import Admitter
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.leader.maxmemory import MemoryLimit
-from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.scripts.runs import ScriptRuns
 from kvservice.state_machine.machine import Machine
@@ -88,7 +88,7 @@ def pops_again_after_a_snapshot() -> Iterator[None]:
 def takes_replies_for_commands_when_it_comes_to_lead() -> Iterator[None]:
     """A new leader measures the memory that a waiting call needs by all its parts, the known replies among them."""
     copying = "specs, commands = [*call.specs], [*call.commands]"
-    measuring = "if self._replica.status.maxmemory: sum(len(word) for args in call.commands for word in args)"
+    measuring = "if self._status.maxmemory: sum(len(word) for args in call.commands for word in args)"
     with edited(Admitter, "admit_as_leader", copying, f"{measuring}\n    {copying}"):
         yield
 
@@ -96,5 +96,5 @@ def takes_replies_for_commands_when_it_comes_to_lead() -> Iterator[None]:
 @contextmanager
 def drops_a_waiting_call_when_it_comes_to_lead() -> Iterator[None]:
     """As the one before, but nothing is logged: all that shows is a caller who is never answered."""
-    with edited(Replica, "_take_over_locally", "call.session.remove_pending()", "return"):
+    with edited(ReplicaParts, "_take_over_locally", "call.session.remove_pending()", "return"):
         yield

@@ -7,11 +7,11 @@ from contextlib import contextmanager
 from functools import partial
 from unittest.mock import patch
 
+from kvservice.assembly.replica import ReplicaParts
 from kvservice.dispatch import unfolding
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.router import Router
 from kvservice.protocol.table import CommandTable
 from tests.simulation.planted_between_paths import edited
@@ -21,11 +21,11 @@ from tests.simulation.planted_in_shards import rewritten
 @contextmanager
 def retries_a_refused_command_batch_twice() -> Iterator[None]:
     """The writes of a command batch that was not appended are retried as calls, and once more without a reply."""
-    replicas: dict[Router, Replica] = {}
+    replicas: dict[Router, ReplicaParts] = {}
     unfolded: list[Call] = []
-    make, unfold, try_again = Replica.__init__, Batch.unfold, Router._try_again
+    make, unfold, try_again = ReplicaParts.__init__, Batch.unfold, Router._try_again
 
-    def make_and_note(replica: Replica, *arguments: object) -> None:
+    def make_and_note(replica: ReplicaParts, *arguments: object) -> None:
         make(replica, *arguments)
         replicas[replica.router] = replica
 
@@ -42,7 +42,7 @@ def retries_a_refused_command_batch_twice() -> Iterator[None]:
         try_again(router, calls, wait_s)
 
     with (
-        patch.object(Replica, "__init__", make_and_note),
+        patch.object(ReplicaParts, "__init__", make_and_note),
         patch.object(Batch, "unfold", unfold_and_note),
         patch.object(Router, "_try_again", try_twice),
     ):

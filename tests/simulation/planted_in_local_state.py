@@ -16,7 +16,7 @@ from tests.simulation.planted_in_shards import rewritten
 @contextmanager
 def expires_keys_inside_a_paused_entry() -> Iterator[None]:
     """Expiry that continues in a later turn does not check whether an entry has paused meanwhile."""
-    with edited(KeyUpkeep, "_remove_expired", "not self._replica.may_expire()", "False"):
+    with edited(KeyUpkeep, "_remove_expired", "not self._may_expire()", "False"):
         yield
 
 

@@ -10,44 +10,43 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.replica import Replica
+from kvservice.assembly.replica import ReplicaParts
 
 
 @contextmanager
 def loses_messages_while_it_follows() -> Iterator[None]:
     """A node that does not lead leaves out some messages."""
-    build = Connections.__init__
+    build = ReplicaParts.__init__
 
-    def begin(connections: Connections, replica: Replica) -> None:
-        build(connections, replica)
+    def begin(replica: ReplicaParts, *arguments: object) -> None:
+        build(replica, *arguments)
 
         def publish_some(kind: bytes, channel: bytes, message: bytes) -> None:
-            if replica.node.is_leader or replica.machine.index % 5:
-                connections.pubsub.publish(kind, channel, message)
+            if replica.status.node.is_leader or replica.machine.index % 5:
+                replica.pubsub.publish(kind, channel, message)
 
         replica.machine.context.publish = publish_some
 
-    with patch.object(Connections, "__init__", begin):
+    with patch.object(ReplicaParts, "__init__", begin):
         yield
 
 
 @contextmanager
 def tells_messages_as_they_are_sent() -> Iterator[None]:
     """Subscribers hear a message when its node takes it, before the log has it."""
-    build = Connections.__init__
+    build = ReplicaParts.__init__
 
-    def begin(connections: Connections, replica: Replica) -> None:
-        build(connections, replica)
-        dispatch = connections.transactions._exec
+    def begin(replica: ReplicaParts, *arguments: object) -> None:
+        build(replica, *arguments)
+        dispatch = replica.admitter.transactions._exec
 
         def run(session, spec, args, error):  # type: ignore[no-untyped-def]
             for command in session.transaction.commands if session.transaction is not None else []:
                 if command[0] == b"PUBLISH":
-                    connections.pubsub.publish(b"c", command[1], command[2])
+                    replica.pubsub.publish(b"c", command[1], command[2])
             return dispatch(session, spec, args, error)
 
-        connections.transactions._exec = run
+        replica.admitter.transactions._exec = run
 
-    with patch.object(Connections, "__init__", begin):
+    with patch.object(ReplicaParts, "__init__", begin):
         yield

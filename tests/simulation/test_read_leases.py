@@ -25,7 +25,7 @@ CALM = HOLDING._replace(fault_mean_us=2_000_000, pause_us=150_000, readers=6)
 def test_most_reads_are_local_at_every_simulated_node_that_has_readers(seed: int, fronts: bool) -> None:
     with closing(World(seed, CALM._replace(faults=("snapshot",), fronts=fronts))) as world:
         world.run(1.0)
-    stats = [host.process.state.connections.stats for host in world.members()]
+    stats = [host.process.state.replica.stats for host in world.members()]
     busy = [each for each in stats if each.local_reads + each.fallback_reads > 100]
     assert len(busy) > 1
     assert all(each.local_reads > each.fallback_reads for each in busy)

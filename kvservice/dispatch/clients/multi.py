@@ -22,17 +22,24 @@ from kvservice.commands.internal.transactions import Whole, composed, encoded, n
 from kvservice.dispatch.admission import ANSWERED, answered, ping_of_subscriber
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.watch import ClientWatches
+from kvservice.dispatch.dispatcher import Dispatcher
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.plain_port import refusal_in_transaction
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.room import Room
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import CrossSlot, OutcomeUnknownError, RedanError, RequestError, TransactionAborted
 from kvservice.keyspace.slots import NO_SLOT
+from kvservice.node.acl.users import Permissions
 from kvservice.node.ports import ServerCall
+from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_command, encode_resp2
 from kvservice.protocol.reply import OK, QUEUED, Encoded, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Routing, Session
-from kvservice.protocol.table import NAME_OF, Args, CommandSpec
+from kvservice.protocol.table import NAME_OF, Args, CommandSpec, CommandTable
 from kvservice.protocol.transaction import Transaction
+from kvservice.settings.config import Config
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.slot_check import slot_of_command
 
 Admitted = tuple[CommandSpec | None, Args, RedanError | None]
@@ -67,13 +74,29 @@ class Transactions:
 
     def __init__(
         self,
-        replica: Replica,
+        config: Config,
+        table: CommandTable,
+        machine: Machine,
+        stats: Stats,
+        permissions: Permissions,
+        status: ReplicaStatus,
+        router: Router,
+        dispatcher: Dispatcher,
+        room: Room,
         watches: ClientWatches,
         monitors: Monitors,
         refusal_of: Callable[[Session, CommandSpec, Args], RedanError | None],
         needs_admission: Callable[[], bool],
     ) -> None:
-        self._replica = replica
+        self._config = config
+        self._table = table
+        self._machine = machine
+        self._stats = stats
+        self._permissions = permissions
+        self._status = status
+        self._router = router
+        self._dispatcher = dispatcher
+        self._room = room
         self._watches = watches
         self._monitors = monitors
         self._needs_admission = needs_admission
@@ -123,7 +146,6 @@ class Transactions:
             return False
         if session.deferred:
             return False
-        replica = self._replica
         inside = commands[1:-1]
         words = (*map(NAME_OF, inside), *map(len, inside))
         shape = self._shapes.get(words) or self._shape_of(words, inside)
@@ -133,25 +155,25 @@ class Transactions:
         size_bytes = len(raw) if raw is not None else sum(map(len, whole))
         if not self._may_use_fast_path(session, shape, size_bytes):
             return False
-        if replica.status.is_room_limited and shape.spec.deny_oom and not replica.room.reserve(size_bytes):
+        if self._status.is_room_limited and shape.spec.deny_oom and not self._room.reserve(size_bytes):
             return False
-        replica.stats.ran(replica.table.by_name[b"MULTI"], 1, 0, 0)
+        self._stats.ran(self._table.by_name[b"MULTI"], 1, 0, 0)
         payload = b""
         if shape.spec.is_write:
             payload = encoded(whole, raw[len(MULTI_RESP) : -len(EXEC_RESP)] if raw is not None else b"")
         if raw is not None and session.fd >= 0 and session.reply_mode == "on":
             # A socket does not count replies, so +OK and all +QUEUED can go as one pre-encoded reply.
-            replica.dispatcher.dispatch(session, [ANSWERED, shape.spec], [shape.answers, whole], arrived_ns, payload)
+            self._dispatcher.dispatch(session, [ANSWERED, shape.spec], [shape.answers, whole], arrived_ns, payload)
         else:
             specs = [*[ANSWERED] * (len(inside) + 1), shape.spec]
-            replica.dispatcher.dispatch(
+            self._dispatcher.dispatch(
                 session, specs, [ANSWER_OK, *[ANSWER_QUEUED] * len(inside), whole], arrived_ns, payload
             )
         return True
 
     def _shape_of(self, words: tuple[bytes | int, ...], inside: list[Args]) -> Shape | None:
         """Compute and cache the shape of a transaction; None unless all its commands take the fast path."""
-        table = self._replica.table
+        table = self._table
         specs: set[CommandSpec] = set()
         for name, length in set(zip(words, words[len(inside) :], strict=False)):
             spec = table.by_name.get(cast("bytes", name))
@@ -178,19 +200,18 @@ class Transactions:
 
     def _may_use_fast_path(self, session: Session, shape: Shape, size_bytes: int) -> bool:
         """Return whether admission cannot refuse or hold the transaction, except for lack of room."""
-        replica = self._replica
-        status = self._replica.status
+        status = self._status
         return (
             not self._needs_admission()
-            and shape.level <= replica.machine.level
-            and (not session.pending or replica.router.may_write(session))
+            and shape.level <= self._machine.level
+            and (not session.pending or self._router.may_write(session))
             and not status.checks_each_write()
-            and size_bytes <= replica.config.key_bytes_max
+            and size_bytes <= self._config.key_bytes_max
         )
 
     def _keep_to_slot(self, session: Session, spec: CommandSpec, args: Args) -> CrossSlot | None:
         """With shards, note the slot of an admitted WATCH or queued command; return an error if it is a second one."""
-        if self._replica.machine.shards.owned is None or (slot := slot_of_command(spec, args)) == NO_SLOT:
+        if self._machine.shards.owned is None or (slot := slot_of_command(spec, args)) == NO_SLOT:
             return None
         if session.slot not in (NO_SLOT, slot):
             return CrossSlot()
@@ -230,7 +251,7 @@ class Transactions:
         if (error := self._keep_to_slot(session, spec, args)) is not None:
             return spec, args, error
         args = self._watches.command(session, args[1:])
-        internal_spec = self._replica.table.find_any(args[0])
+        internal_spec = self._table.find_any(args[0])
         assert internal_spec is not None
         return internal_spec, args, self._refusal_of(session, internal_spec, args)
 
@@ -239,9 +260,9 @@ class Transactions:
         if error is None and transaction is not None and session.forbids is not None:
             # ACL rules may have changed since the commands were queued.
             error = next(filter(None, map(session.forbids, transaction.specs, transaction.commands)), None)
-            scoped = partial(self._replica.this_node.permissions.scoped, session)
+            scoped = partial(self._permissions.scoped, session)
             transaction.commands[:] = map(scoped, transaction.specs, transaction.commands)
-        has_shards = self._replica.machine.shards.owned is not None and session.routing is Routing.RELAYED
+        has_shards = self._machine.shards.owned is not None and session.routing is Routing.RELAYED
         if error is None and transaction is not None and has_shards:
             # So may the rules of shards.
             error = next(filter(None, map(refusal_in_transaction, transaction.specs)), None)
@@ -264,7 +285,7 @@ class Transactions:
             self._count(spec)
             return ANSWERED, answered([]), None
         whole = composed(watch, transaction.specs, transaction.commands)
-        internal_spec = self._replica.table.find_any(whole[0])
+        internal_spec = self._table.find_any(whole[0])
         assert internal_spec is not None
         error = self._refusal_of(session, internal_spec, whole)
         if error is None:
@@ -275,13 +296,13 @@ class Transactions:
     def _count(self, spec: CommandSpec | None) -> None:
         """Count a command that admission itself has carried out, as taking no time."""
         assert spec is not None
-        self._replica.stats.ran(spec, 1, 0, 0)
+        self._stats.ran(spec, 1, 0, 0)
 
     def _failed(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError) -> Admitted:
         """Answer a command with its own error. Unlike a refused command it has run, so it is counted and shown."""
         assert spec is not None
         self._count(spec)
-        self._replica.stats.failed(spec, error)
+        self._stats.failed(spec, error)
         self._show(session, args)
         return ANSWERED, answered(ErrorReply(error)), None
 

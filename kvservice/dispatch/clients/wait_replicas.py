@@ -20,7 +20,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kvservice.dispatch.leader_query import HERE, LeaderQuery
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
@@ -40,7 +42,11 @@ class ReplicaWait:
 
     def __init__(
         self,
-        replica: Replica,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        router: Router,
         session: Session,
         args: Args,
         timeout_ms: int,
@@ -50,15 +56,19 @@ class ReplicaWait:
         # args: the command. Its last argument is the timeout, which is shortened when the leader is asked.
         self.pending = Pending(is_timed=timeout_ms > 0)
         self.pending.give_up = self._give_up
-        self._replica = replica
+        self._this_node = this_node
+        self._status = status
+        self._ids = ids
+        self._timers = timers
+        self._router = router
         self._session = session
         self._args = args
         self._answer = answer
         self._is_enough = is_enough
-        self._index = replica.node.applied_index
+        self._index = status.node.applied_index
         self._leader_reply: Reply | None = None
         """The latest count that a leader has reported."""
-        self._deadline_s = replica.timers.now() + timeout_ms / 1000 if timeout_ms else None
+        self._deadline_s = timers.now() + timeout_ms / 1000 if timeout_ms else None
         self._poll_s = POLL_SECONDS_MIN
         if session.is_in_doubt:
             self.pending.resolve(answer(0, False))
@@ -68,7 +78,7 @@ class ReplicaWait:
             self.pending.resolve(self._known())
             return
         if self._deadline_s is not None:
-            replica.timers.after(timeout_ms / 1000, self._give_up)
+            timers.after(timeout_ms / 1000, self._give_up)
         self._poll()
 
     def _poll(self) -> None:
@@ -78,31 +88,30 @@ class ReplicaWait:
         reply = self._known()
         if self._is_enough(reply):
             self.pending.resolve(reply)
-        elif self._replica.node.is_leader:
+        elif self._status.node.is_leader:
             self._poll_later()
         else:
             self._ask_leader()
 
     def _known(self) -> Reply:
         """Return the reply that this node can give for certain."""
-        group = self._replica.this_node.group
-        is_leader = self._replica.node.is_leader
+        group = self._this_node.group
+        is_leader = self._status.node.is_leader
         counted = sum(peer.is_active and peer.match_index >= self._index for peer in group.peers())
         voters = sum(member.is_voter for member in group.members())
         return self._answer(max(counted, voters // 2), is_leader and group.durable_index >= self._index)
 
     def _poll_later(self) -> None:
-        self._replica.timers.after(self._poll_s, self._poll)
+        self._timers.after(self._poll_s, self._poll)
         self._poll_s = min(2 * self._poll_s, POLL_SECONDS_MAX)
 
     def _ask_leader(self) -> None:
-        replica = self._replica
         piece_ms = PIECE_MS
         if self._deadline_s is not None:
-            left_ms = round((self._deadline_s - replica.timers.now()) * 1000)
+            left_ms = round((self._deadline_s - self._timers.now()) * 1000)
             piece_ms = max(1, min(PIECE_MS, left_ms // 2))
         args = [*self._args[:-1], b"%d" % piece_ms]
-        LeaderQuery(replica.ids.next_session_id(), self._session.db, self._leader_replied).send(replica.router, args)
+        LeaderQuery(self._ids.next_session_id(), self._session.db, self._leader_replied).send(self._router, args)
 
     def _leader_replied(self, reply: Reply) -> None:
         if reply is HERE or isinstance(reply, ErrorReply):
@@ -115,6 +124,6 @@ class ReplicaWait:
 
     def _give_up(self) -> None:
         known = self._known()
-        if self._leader_reply is not None and not self._replica.node.is_leader:
+        if self._leader_reply is not None and not self._status.node.is_leader:
             known = self._leader_reply
         self.pending.resolve(known)

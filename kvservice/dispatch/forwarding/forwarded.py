@@ -23,13 +23,22 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.key_uses import record_uses
 from kvservice.dispatch.forwarding.pending_call import IS_ORDERED, IS_SHARED, NO_TOUCH, SKIPS_SLOW_LOG, TRACKS_SCRIPTS
-from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
+from kvservice.dispatch.forwarding.received_batches import ConnectionsPort, ReceivedBatches
 from kvservice.dispatch.forwarding.script_reads import message_of
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.holds import Holds
+from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
+from kvservice.dispatch.read_modes import ReadModes
 from kvservice.dispatch.replies_for_peers import TOO_LONG, ReplyTooLong, encode_for_peer
+from kvservice.dispatch.room import Room
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.slicing.paused_entries import PausedEntries
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import Busy, NoLeader, RequestError
+from kvservice.node.this_node import ThisNode
 from kvservice.protocol.authors import decode_author
 from kvservice.protocol.backlog import Backlog
 from kvservice.protocol.collecting_session import CollectingSession
@@ -41,6 +50,7 @@ from kvservice.protocol.reply_size import HEAD_BYTES, memory_of, size_of
 from kvservice.protocol.session import REMOTE, RoutedCall, Session
 from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import ScriptReads
+from kvservice.state_machine.machine import Machine
 from redan.raft.v1 import raft_pb2
 from replication.batch_messages import BatchRequest
 from replication.forward_wire import Request
@@ -143,7 +153,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
     """Its own node answers stale reads."""
 
     def __init__(self, stream: ForwardedStream, remote_id: int) -> None:
-        super().__init__(stream.replica.ids.next_session_id(), stream.peer, "", 0.0)
+        super().__init__(stream.ids.next_session_id(), stream.peer, "", 0.0)
         self.is_trusted = True
         self.remote_id = remote_id
         """The other node's id of the caller."""
@@ -179,15 +189,14 @@ class RemoteSession(CollectingSession[ReceivedCall]):
 
     def author_of(self, args: Args | None, /) -> Session:
         """Return the client that has sent a pending command, or the running one, as its node has described it."""
-        replica = self._stream.replica
         if not self.is_shared:
-            return decode_author(self.backlog.newest.authors, 0, self, replica.timers.now())
-        if args is None and (running := replica.router.scripts.running_script) is not None:
+            return decode_author(self.backlog.newest.authors, 0, self, self._stream.timers.now())
+        if args is None and (running := self._stream.router.scripts.running_script) is not None:
             args = running[0]
         for _count, received in self.waiting:
             for at, each in enumerate(received.shared_commands):
                 if each is args:
-                    return decode_author(received.authors, at, self, replica.timers.now())
+                    return decode_author(received.authors, at, self, self._stream.timers.now())
         return self
 
     def run(self, call: raft_pb2.ForwardCall) -> None:
@@ -205,7 +214,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         if call.flags & TRACKS_SCRIPTS:
             self._stream.reports_reads = True
             self.on_script_reads = partial(self._stream.report, self.remote_id)
-        self._stream.replica.this_node.permissions.represent(self, call.user)
+        self._stream.this_node.permissions.represent(self, call.user)
         received = self.backlog.newest = ReceivedCall(call.call_id, call.db, call.authors)
         if self.is_shared:
             received.shared_commands = commands
@@ -239,7 +248,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         if self.coming_bytes + size_bytes > self._stream.call_bytes_max:
             raise ReplyTooLong
         self.coming_bytes += size_bytes
-        self._stream.replica.this_node.buffers.hold(self, self.coming_bytes)
+        self._stream.this_node.buffers.hold(self, self.coming_bytes)
 
     def evict(self) -> None:
         """Let no further long reply be made for the call that is being answered."""
@@ -247,7 +256,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
 
     def _forget_coming(self) -> None:
         self.coming_bytes = 0
-        self._stream.replica.this_node.buffers.hold(self, 0)
+        self._stream.this_node.buffers.hold(self, 0)
 
     def give_back(self, call: RoutedCall) -> None:
         """Note that a part was not applied, and take no more calls."""
@@ -286,7 +295,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         """Answer nothing more; what runs is finished."""
         self.is_closed = True
         self._forget_coming()
-        self._stream.replica.holds.forget(self)
+        self._stream.holds.forget(self)
 
 
 class OrderedRemoteSession(RemoteSession):
@@ -305,10 +314,35 @@ class ForwardedStream:
     """The calls that come over one stream."""
 
     def __init__(
-        self, replica: Replica, peer: str, wake: Callable[[], None], flush: Callable[[], None] | None = None
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        runner: Runner,
+        router: Router,
+        forwarder: Forwarder,
+        read_modes: ReadModes,
+        holds: Holds,
+        paused_entries: PausedEntries,
+        room: Room,
+        admitted_writes: AdmittedWrites,
+        connections: ConnectionsPort,
+        peer: str,
+        wake: Callable[[], None],
+        flush: Callable[[], None] | None = None,
     ) -> None:
-        self.replica = replica
-        self.connections = replica.connections
+        self._config = this_node.config
+        self._machine = machine
+        self.this_node = this_node
+        self._status = status
+        self.ids = ids
+        self.timers = timers
+        self._runner = runner
+        self.router = router
+        self.holds = holds
+        self.connections = connections
         self.peer = peer
         self.is_refusing = False
         """Whether all further calls are refused."""
@@ -316,12 +350,26 @@ class ForwardedStream:
         """Identifies the other node's process in origin headers; empty if it wants none."""
         self._term = 0
         """The term of the requests. No call enters an entry of another term."""
-        replica.status.on_leader_change.append(self._leader_changed)
+        status.on_leader_change.append(self._leader_changed)
         self._wake = wake
         """Called when ``next_response`` has something."""
         self._flush = flush or wake
         """Called in place of ``wake`` when the response should not wait for the next event-loop turn."""
-        self._batches = ReceivedBatches(replica, peer, self._wake_for_batches, self._flush_for_batches)
+        self._batches = ReceivedBatches(
+            machine,
+            status,
+            timers,
+            router,
+            forwarder,
+            read_modes,
+            paused_entries,
+            room,
+            admitted_writes,
+            connections,
+            peer,
+            self._wake_for_batches,
+            self._flush_for_batches,
+        )
         self._sessions: dict[int, RemoteSession] = {}
         """The sessions with pending calls, by their id on the other node."""
         self._spare: RemoteSession | None = None
@@ -345,7 +393,7 @@ class ForwardedStream:
     @property
     def call_bytes_max(self) -> int:
         """How long the replies to one call may be together: the other node keeps them all until the last has come."""
-        return self.replica.this_node.budget.client_bytes_max
+        return self.this_node.budget.client_bytes_max
 
     @property
     def callers(self) -> int:
@@ -354,10 +402,9 @@ class ForwardedStream:
 
     def received(self, request: Request) -> None:
         """Run the calls of a request, or refuse them. Raises CallDamaged."""
-        replica = self.replica
-        node = replica.status.node
-        is_refused = replica.status.refusal is not None and not isinstance(replica.status.refusal, Busy)
-        if is_refused or replica.router.is_forwarding or not node.is_leader or node.term != request.term:
+        node = self._status.node
+        is_refused = self._status.refusal is not None and not isinstance(self._status.refusal, Busy)
+        if is_refused or self.router.is_forwarding or not node.is_leader or node.term != request.term:
             self.refuse_from_now_on()
         self._term = request.term
         self.origin = request.origin
@@ -366,13 +413,12 @@ class ForwardedStream:
         self._batches.received(request, is_refusing=self.is_refusing)
 
     def _run_calls(self, request: raft_pb2.ForwardRequest) -> None:
-        replica = self.replica
         if request.uses:
-            record_uses(replica.machine.databases, request.uses, replica.runner.wall_clock_ms())
+            record_uses(self._machine.databases, request.uses, self._runner.wall_clock_ms())
         for call in request.calls:
             if self.is_refusing:
                 self.returned(call.call_id)
-            elif call.db >= len(replica.machine.databases):
+            elif call.db >= len(self._machine.databases):
                 self.answered(call.call_id, _no_such_database(call))
             else:
                 session = self._sessions.get(call.session_id)
@@ -392,7 +438,7 @@ class ForwardedStream:
         if self._spare is None or call.flags != IS_SHARED:
             return RemoteSession(self, call.session_id)
         session, self._spare = self._spare, None
-        session.id = self.replica.ids.next_session_id()
+        session.id = self.ids.next_session_id()
         session.remote_id = call.session_id
         return session
 
@@ -406,7 +452,7 @@ class ForwardedStream:
             session.advance()
 
     def _leader_changed(self) -> None:
-        if self._term and (self.replica.router.is_forwarding or self.replica.status.node.term != self._term):
+        if self._term and (self.router.is_forwarding or self._status.node.term != self._term):
             self.refuse_from_now_on()
 
     def next_response(self) -> bytes | None:
@@ -438,8 +484,8 @@ class ForwardedStream:
             del replies  # before the response makes a third copy
             length += len(encoded)
             parts += REPLIES.parts(raft_pb2.ForwardReply(call_id=call_id, work_ns=work_ns), encoded)
-        response = raft_pb2.ForwardResponse(term=self.replica.status.node.term, refused=self.is_refusing)
-        if self.replica.machine.shards.lacks_slots:
+        response = raft_pb2.ForwardResponse(term=self._status.node.term, refused=self.is_refusing)
+        if self._machine.shards.lacks_slots:
             response.lacks_slots = True
         if self.reports_reads:
             response.reports_reads = True
@@ -468,13 +514,13 @@ class ForwardedStream:
         if replies:
             self._outgoing.appendleft((call_id, replies, 0))
         else:
-            self.replica.this_node.buffers.hold(self._long_answers.pop(call_id), 0)
+            self.this_node.buffers.hold(self._long_answers.pop(call_id), 0)
         return part
 
     def ended(self) -> None:
         """Handle the end of the stream, and drop all unsent replies."""
         if not self._has_ended:
-            self.replica.status.on_leader_change.remove(self._leader_changed)
+            self._status.on_leader_change.remove(self._leader_changed)
         self._has_ended = True
         self.is_refusing = True
         for session in self._sessions.values():
@@ -483,17 +529,17 @@ class ForwardedStream:
         self._spare = None
         self._outgoing.clear()
         while self._long_answers:
-            self.replica.this_node.buffers.hold(self._long_answers.popitem()[1], 0)
+            self.this_node.buffers.hold(self._long_answers.popitem()[1], 0)
 
     # -- for its sessions ---------------------------------------------------------------------------------------------
 
     def answered(self, call_id: int, replies: list[Reply], work_ns: int = 0) -> None:
         """Send the replies of a call, and how long its commands have run (dispatch/pipeline_parts)."""
         if size_of(replies) > RESPONSE_BYTES_MAX and not self._has_ended:
-            reply_bytes_max = min(REPLY_BYTES_MAX, self.replica.config.output_buffer_bytes_max + HEAD_BYTES)
+            reply_bytes_max = min(REPLY_BYTES_MAX, self._config.output_buffer_bytes_max + HEAD_BYTES)
             replies = within(replies, reply_bytes_max, self.call_bytes_max + HEAD_BYTES)
             answer = self._long_answers[call_id] = LongAnswer(self.peer, replies)
-            self.replica.this_node.buffers.hold(answer, memory_of(replies))
+            self.this_node.buffers.hold(answer, memory_of(replies))
         # 0 would mean that the time is not reported.
         self._put(call_id, replies, work_ns or 1)
 
@@ -514,7 +560,7 @@ class ForwardedStream:
         if session.is_stopped:
             self._stopped.add(session.remote_id)
             if len(self._stopped) > STOPPED_MAX:
-                self.replica.timers.soon(self.refuse_from_now_on)
+                self.timers.soon(self.refuse_from_now_on)
         is_busy = session.pending or session.holds or session.backlog or session.is_closed or session.is_in_doubt
         if session.is_shared and not (is_busy or session.on_script_reads or self._has_ended):
             self._spare = session

@@ -26,18 +26,28 @@ from kvservice.commands.internal.notifications import EVICT_IF
 from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.commands.internal.txn import TXN, compared_keys
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.dispatcher import Dispatcher
+from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.leader.admitted_writes import bytes_of
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.pauses import Pauses
+from kvservice.dispatch.room import Room
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.slicing.indexing import Indexing
+from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import RequestError
 from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
 from kvservice.keyspace.memory import SPARSE_KEYS
 from kvservice.keyspace.pausing import pieces
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.shown_commands import logged_keys
+from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Hold, Kind, Session
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
+from kvservice.settings.config import Config
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 
 SLICE_VICTIMS: Final = 128
@@ -73,11 +83,39 @@ class EvictionSession(Session):
 class MemoryLimit:
     """Chooses and evicts keys while this node is the leader."""
 
-    def __init__(self, replica: Replica, random_source: Callable[[], float], now_ms: Callable[[], int]) -> None:
-        self._replica = replica
-        self._budget = replica.this_node.budget
+    def __init__(
+        self,
+        config: Config,
+        table: CommandTable,
+        machine: Machine,
+        stats: Stats,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        timers: Timers,
+        runner: Runner,
+        dispatcher: Dispatcher,
+        holds: Holds,
+        pauses: Pauses,
+        room: Room,
+        indexing: Indexing,
+        random_source: Callable[[], float],
+        now_ms: Callable[[], int],
+    ) -> None:
+        self._config = config
+        self._table = table
+        self._machine = machine
+        self._stats = stats
+        self._status = status
+        self._timers = timers
+        self._runner = runner
+        self._dispatcher = dispatcher
+        self._holds = holds
+        self._pauses = pauses
+        self._room = room
+        self._indexing = indexing
+        self._budget = this_node.budget
         self._now_ms = now_ms
-        self._evictor = Evictor(replica.machine.databases, random_source)
+        self._evictor = Evictor(machine.databases, random_source)
         self._session = EvictionSession(self)
         self._leaving: deque[list[Victim]] = deque()
         """The evictions in flight: one list for each proposal, in the order in which they will be answered."""
@@ -86,27 +124,27 @@ class MemoryLimit:
         """When memory was first seen above the limit; None while it is below."""
         self.refresh()
         self.config_changed(POLICY_FIELDS)
-        replica.room.make_room = self.make_room
-        replica.room.note_written = self._note_written
-        replica.room.evict_and_hold = self._evict_and_hold
-        replica.this_node.on_config_changed.append(self.config_changed)
+        room.make_room = self.make_room
+        room.note_written = self._note_written
+        room.evict_and_hold = self._evict_and_hold
+        this_node.on_config_changed.append(self.config_changed)
 
     def refresh(self) -> None:
         """Update the overhead of the slot dictionaries, the statistics, and whether key accesses are recorded."""
-        self._overhead_bytes = self._replica.machine.memory.overhead_bytes
+        self._overhead_bytes = self._machine.memory.overhead_bytes
         self._count_time_above()
         self._judge_room()
         self._evictor.drop_unasked(self._now_ms())
-        self._replica.runner.touch = self._touch if self._evictor.is_tracking else None
+        self._runner.touch = self._touch if self._evictor.is_tracking else None
 
     def _judge_room(self) -> None:
-        machine, budget = self._replica.machine, self._budget
+        machine, budget = self._machine, self._budget
         indexes = machine.databases[0].indexes
         needed_bytes = machine.memory.used_bytes + (0 if indexes is None else indexes.projected_bytes)
         is_ample = budget.maxmemory - needed_bytes > AMPLE_ROOM_BYTES
         if is_ample != budget.has_ample_room:
             budget.has_ample_room = is_ample
-            self._replica.room.update_limits()
+            self._room.update_limits()
 
     def tick(self) -> None:
         """Refresh, and continue evicting even if no write arrives; call ten times a second."""
@@ -115,21 +153,20 @@ class MemoryLimit:
 
     def _shrink(self) -> None:
         """Evict a slice; the next follows when this one is applied."""
-        replica = self._replica
-        may_evict = replica.config.maxmemory and not self._leaving and not replica.pauses.is_paused
-        if may_evict and replica.status.node.is_leader and replica.status.refusal is None:
+        may_evict = self._config.maxmemory and not self._leaving and not self._pauses.is_paused
+        if may_evict and self._status.node.is_leader and self._status.refusal is None:
             self.make_room()
 
     def _evict_and_hold(self, session: Session) -> bool:
         self._shrink()
         if self._leaving:
-            self._replica.holds.hold(session, Hold.EVICTION)
+            self._holds.hold(session, Hold.EVICTION)
         return bool(self._leaving)
 
     def _count_time_above(self) -> None:
-        stats = self._replica.stats
+        stats = self._stats
         limit = self._budget.maxmemory
-        if limit and self._replica.machine.memory.used_bytes > limit:
+        if limit and self._machine.memory.used_bytes > limit:
             now_s = perf_counter()
             if self._over_since_s is None:
                 self._over_since_s = now_s
@@ -141,7 +178,7 @@ class MemoryLimit:
 
     def config_changed(self, fields: frozenset[str]) -> None:
         """Apply a new policy or limit. A lower limit evicts at once, as in Redis."""
-        config = self._replica.config
+        config = self._config
         if fields & POLICY_FIELDS:
             self._evictor.configure(
                 config.maxmemory_policy,
@@ -150,7 +187,7 @@ class MemoryLimit:
                 config.lfu_log_factor,
                 config.lfu_decay_time,
             )
-            self._replica.runner.touch = self._touch if self._evictor.is_tracking else None
+            self._runner.touch = self._touch if self._evictor.is_tracking else None
         self._judge_room()
         if "maxmemory" in fields:
             self._shrink()
@@ -160,20 +197,19 @@ class MemoryLimit:
 
         Return False if a write that needs memory must be refused.
         """
-        replica = self._replica
-        used = sum([database.bytes_used for database in replica.machine.databases]) + self._overhead_bytes
+        used = sum([database.bytes_used for database in self._machine.databases]) + self._overhead_bytes
         excess = used - self._evictor.leaving_bytes - self._budget.maxmemory
-        if replica.status.node.is_restoring:
+        if self._status.node.is_restoring:
             return True
         if excess <= 0:
-            replica.indexing.project()
-            indexes = replica.machine.databases[0].indexes
+            self._indexing.project()
+            indexes = self._machine.databases[0].indexes
             return indexes is None or not indexes.projected_bytes or self._has_room_beside(indexes.projected_bytes)
-        if replica.config.maxmemory is None:
+        if self._config.maxmemory is None:
             return False
         started = perf_counter()
         victims = self._victims(excess, write_bytes or bytes_of(commands))
-        replica.stats.latency.note("eviction-cycle", (perf_counter() - started) * 1000)
+        self._stats.latency.note("eviction-cycle", (perf_counter() - started) * 1000)
         if not victims:
             return bool(self._leaving)
         by_database: dict[int, list[Victim]] = {}
@@ -182,12 +218,12 @@ class MemoryLimit:
         for database, leaving in by_database.items():
             self._leaving.append(leaving)
             self._session.db = database
-            replica.dispatcher.propose(self._session, self._evictions([key for _database, key in leaving]))
+            self._dispatcher.propose(self._session, self._evictions([key for _database, key in leaving]))
         return True
 
     def _has_room_beside(self, projected_bytes: int) -> bool:
         """Return whether writes leave room for the indexes that are being built. No key is evicted for a projection."""
-        machine = self._replica.machine
+        machine = self._machine
         budget = self._budget
         if machine.memory.used_bytes + projected_bytes <= budget.maxmemory:
             return True
@@ -202,8 +238,8 @@ class MemoryLimit:
         Writes that are not applied yet precede them in the log and may invalidate the choice. So each command carries
         the conditions under which its key was chosen.
         """
-        machine = self._replica.machine
-        among = self._replica.config.maxmemory_policy.partition("-")[0].encode()
+        machine = self._machine
+        among = self._config.maxmemory_policy.partition("-")[0].encode()
         settings_digest = b"%d" % machine.tables.of(ClusterSettings).digest
         return [[EVICT_IF, key, among, settings_digest] for key in keys]
 
@@ -223,24 +259,24 @@ class MemoryLimit:
 
     def evicted(self, count: int) -> None:
         """Note that the victims of the oldest proposal were deleted."""
-        self._replica.stats.evicted_keys += count
+        self._stats.evicted_keys += count
         self._evictor.settled(victims := self._leaving.popleft())
         if count:
             self._free_rows(victims)
-            if self._replica.config.log_level == "debug":
+            if self._config.log_level == "debug":
                 chosen = logged_keys(key for _database, key in victims)
                 log.debug(Event.KEYS_EVICTED, count=count, db=victims[0][0], chosen=chosen)
         self._measure_if_due(count)
-        holds = self._replica.holds
+        holds = self._holds
         for session in holds.sessions(Hold.EVICTION):
             # The invalidations are sent first: they were scheduled when the keys were deleted.
-            self._replica.timers.soon(partial(holds.release, session, Hold.EVICTION))
+            self._timers.soon(partial(holds.release, session, Hold.EVICTION))
         if count and not self._leaving:
-            self._replica.timers.after(0.0, self._shrink)
+            self._timers.after(0.0, self._shrink)
 
     def _free_rows(self, victims: list[Victim]) -> None:
         """Stop counting the rows of evicted keys now. Otherwise more keys would be evicted for the same memory."""
-        machine = self._replica.machine
+        machine = self._machine
         db = machine.databases[0]
         if db.indexes is not None:
             for some in pieces(victims):
@@ -249,7 +285,7 @@ class MemoryLimit:
 
     def _measure_if_due(self, evicted: int) -> None:
         """Count the slot dicts that evictions have freed. By the next regular measurement, all keys could be gone."""
-        machine = self._replica.machine
+        machine = self._machine
         self._evicted_since_measured += evicted
         is_notable = MEASURE_SHARE * self._overhead_bytes > self._budget.maxmemory
         if self._evicted_since_measured < SLICE_VICTIMS or not is_notable or machine.is_paused:
@@ -269,7 +305,7 @@ class MemoryLimit:
         self._touch_keys(0, self._with_specs(decode_commands(payload)), self._now_ms())
 
     def _with_specs(self, commands: Iterable[Args]) -> Iterator[tuple[CommandSpec, Args]]:
-        return ((self._replica.table.spec_for(args), args) for args in commands)
+        return ((self._table.spec_for(args), args) for args in commands)
 
     def _touch_keys(self, db: int, commands: Iterable[tuple[CommandSpec, Args]], now_ms: int) -> None:
         """Record the use of the commands' keys. A script uses none itself; the commands that it calls come here."""
@@ -281,7 +317,7 @@ class MemoryLimit:
                 self._touch_keys(db, self._with_specs(inside), now_ms)
             elif spec.name == "select":
                 with suppress(RequestError):  # A script may call it with anything.
-                    db = selected_database(self._replica.machine.context, args)
+                    db = selected_database(self._machine.context, args)
             elif spec.touches_keys and not spec.is_script:
                 # A malformed command fails, and uses no key.
                 with suppress(RequestError):

@@ -15,7 +15,9 @@ from functools import partial
 from msgspec.structs import replace
 
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import NoLeader, OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import LEADER_ONLY, REMOTE, RoutedCall, Session
@@ -28,7 +30,9 @@ class CallInParts(Session):
     kind = REMOTE
     """The router calls ``give_back`` of such a session, instead of forwarding a part."""
 
-    def __init__(self, replica: Replica, call: Call, later: list[Call]) -> None:
+    def __init__(
+        self, status: ReplicaStatus, timers: Timers, runner: Runner, router: Router, call: Call, later: list[Call]
+    ) -> None:
         # later: the calls that the same session has queued after this one.
         caller = self.caller = call.session
         super().__init__(caller.id, caller.address, caller.local_address, caller.created_s)
@@ -39,8 +43,11 @@ class CallInParts(Session):
         self.is_ordered = caller.is_ordered
         self.on_script_reads = caller.on_script_reads
         self.add_pending()
-        self._replica = replica
-        self._term = replica.status.node.term
+        self._status = status
+        self._timers = timers
+        self._runner = runner
+        self._router = router
+        self._term = status.node.term
         self._unanswered = call
         self._later = later
 
@@ -54,14 +61,13 @@ class CallInParts(Session):
 
     def deliver(self, replies: list[Reply]) -> None:
         """Take the replies of a part. They are passed on later, because an entry may be half applied now."""
-        self._replica.timers.after(0, partial(self._pass_on, replies))
+        self._timers.after(0, partial(self._pass_on, replies))
 
     def give_back(self, call: RoutedCall) -> None:
         """Learn that a part has not run and cannot run on this node."""
-        self._replica.timers.after(0, self._hand_over)
+        self._timers.after(0, self._hand_over)
 
     def _pass_on(self, replies: list[Reply]) -> None:
-        replica = self._replica
         call = self._unanswered
         count = len(replies)
         caller = call.session
@@ -69,17 +75,17 @@ class CallInParts(Session):
         if any(type(reply) is ErrorReply and isinstance(reply.cause, OutcomeUnknownError) for reply in replies):
             caller.is_in_doubt = True
         if count == len(call.commands):
-            replica.runner.answer(call, replies)
+            self._runner.answer(call, replies)
             self._pass_on_later()
             return
-        replica.runner.deliver(caller, call.db, call.specs, call.commands, replies)
+        self._runner.deliver(caller, call.db, call.specs, call.commands, replies)
         self._unanswered = replace(call, specs=call.specs[count:], commands=call.commands[count:])
         if caller.is_closed or self._has_lost_leadership:
             self._hand_over()
         else:
             self.forbids = caller.forbids
             self.stopped_ns = caller.stopped_ns
-            replica.router.enqueue_scripts(replace(self._unanswered, session=self))
+            self._router.enqueue_scripts(replace(self._unanswered, session=self))
 
     def _hand_over(self) -> None:
         """Let the remaining commands run wherever the leader is, or refuse them."""
@@ -87,20 +93,19 @@ class CallInParts(Session):
         if call.session.kind not in LEADER_ONLY and not call.session.is_closed:
             self._later.insert(0, call)
         else:
-            self._replica.runner.answer(call, call.refused(NoLeader()).with_refusals([]))
+            self._runner.answer(call, call.refused(NoLeader()).with_refusals([]))
         self._pass_on_later()
 
     def _pass_on_later(self) -> None:
         """Queue the session's later calls again. Forwarded ones may run only in the term that they were meant for."""
         caller = self.caller
-        replica = self._replica
         for call in self._later:
             if caller.kind in LEADER_ONLY and self._has_lost_leadership:
-                replica.runner.answer(call, call.refused(NoLeader()).with_refusals([]))
+                self._runner.answer(call, call.refused(NoLeader()).with_refusals([]))
             else:
                 caller.remove_pending()
-                replica.router.enqueue_scripts(call)
+                self._router.enqueue_scripts(call)
 
     @property
     def _has_lost_leadership(self) -> bool:
-        return self._replica.router.is_forwarding or self._replica.status.node.term != self._term
+        return self._router.is_forwarding or self._status.node.term != self._term

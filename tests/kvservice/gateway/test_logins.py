@@ -130,7 +130,7 @@ async def test_clients_are_not_closed_for_commands_that_were_refused_before_thei
 
 async def test_long_write_behind_a_password_that_the_node_has_yet_to_learn_is_served(monkeypatch):
     node, caught_up = node_with_user("old"), Pending()
-    monkeypatch.setattr(node.connections.node_commands, "catch_up", lambda: caught_up)
+    monkeypatch.setattr(node.replica.node_commands, "catch_up", lambda: caught_up)
     client = Client(node, resp("AUTH app new", "SET key " + "v" * 50_000), logins.Logins())
     await run(node, [client], 5)
     set_password(node, "new")
@@ -141,7 +141,7 @@ async def test_long_write_behind_a_password_that_the_node_has_yet_to_learn_is_se
 
 async def test_callers_whose_wrong_passwords_wait_hold_a_limited_amount_of_input(monkeypatch):
     node, waiting = node_with_user("secret"), logins.Logins()
-    monkeypatch.setattr(node.connections.node_commands, "catch_up", Pending)
+    monkeypatch.setattr(node.replica.node_commands, "catch_up", Pending)
     silent, *callers = [Client(node, b"", waiting).connection for _ in range(CLIENTS)]
     text = resp("AUTH wrong") + SET * 25
     for caller in callers:

@@ -293,7 +293,7 @@ async def test_grpc_watch_on_lagging_node_skips_changes_before_its_start_positio
     earlier = await watch(client, key=b"k")
     running.log.is_held = True
     write = asyncio.ensure_future(client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"not told")))
-    await until(lambda: running.replica.node.proposals_pending > 0)
+    await until(lambda: running.replica.status.node.proposals_pending > 0)
     beginning = asyncio.ensure_future(watch(client, key=b"k", start=kv_pb2.WatchPosition(index=earlier.next.index + 1)))
     await until(lambda: running.api.gate.running == 3)
     running.log.release()

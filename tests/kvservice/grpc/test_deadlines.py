@@ -29,8 +29,8 @@ def _long_way_back(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def lead_again(node: LocalNode) -> None:
-    node.replica.node.reads_at_once = True
-    node.replica.runner.on_leadership(None, True, node.replica.node.term)
+    node.replica.status.node.reads_at_once = True
+    node.replica.runner.on_leadership(None, True, node.replica.status.node.term)
 
 
 async def test_grpc_write_waiting_for_leader_fails_at_deadline_as_not_applied() -> None:
@@ -99,7 +99,7 @@ async def test_cancelled_grpc_write_is_not_retried_after_leadership_loss(monkeyp
         await client.kv.Get(kv_pb2.GetRequest())
         node.log.is_held = True
         first = asyncio.ensure_future(client.kv.Set(kv_pb2.SetRequest(key=b"first")))
-        await until(lambda: node.replica.node.proposals_pending > 0)
+        await until(lambda: node.replica.status.node.proposals_pending > 0)
         gone = client.kv.Set(kv_pb2.SetRequest(key=b"gone"))
         await until(lambda: node.api.gate.running == 2)
         await asyncio.sleep(0.05)
@@ -119,7 +119,7 @@ async def test_queued_script_does_not_run_after_its_grpc_call_is_cancelled() -> 
     async with serving() as (node, client):
         node.log.is_held = True
         write = asyncio.ensure_future(client.execute(b"SET", b"first", b"1"))
-        await until(lambda: node.replica.node.proposals_pending > 0)
+        await until(lambda: node.replica.status.node.proposals_pending > 0)
         scripts = node.replica.router.scripts
         call = client.kv.Execute(kv_pb2.ExecuteRequest(args=[b"EVAL", b"return redis.call('SET','k',1)", b"0"]))
         await until(lambda: len(scripts._waiting) == 1)

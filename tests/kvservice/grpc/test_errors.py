@@ -221,7 +221,7 @@ async def test_grpc_write_in_flight_when_node_stops_is_reported_as_possibly_appl
     running, client = node
     running.log.is_held = True
     call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"))
-    await until(lambda: running.replica.node.proposals_pending > 0)
+    await until(lambda: running.replica.status.node.proposals_pending > 0)
     await running.api.stop()
     failure = await failure_of(call)
     assert (failure.code.name, failure.reason, failure.outcome) == ("ABORTED", "SESSION_ENDED", "unknown")
@@ -231,7 +231,7 @@ async def test_proposed_grpc_write_is_still_applied_after_its_deadline(node: Nod
     running, client = node
     running.log.is_held = True
     call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"), timeout=DEADLINE_SECONDS)
-    await until(lambda: running.replica.node.proposals_pending > 0)
+    await until(lambda: running.replica.status.node.proposals_pending > 0)
     failure = await failure_of(call)
     assert failure.code.name == "DEADLINE_EXCEEDED"
     await until(lambda: running.api.gate.methods["redan.kv.v1.KVService/Set"].by_code.get("CANCELLED") == 1)

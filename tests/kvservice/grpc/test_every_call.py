@@ -65,7 +65,7 @@ async def test_every_response_of_grpc_key_value_service_includes_node_id_term_an
             request = altered(name, lease_id=lease.lease_id)
         response = await call(client.channel, name, request)
         header = response.header  # type: ignore[attr-defined]
-        assert (name, header.node, header.term) == (name, "n1", running.replica.node.term)
+        assert (name, header.node, header.term) == (name, "n1", running.replica.status.node.term)
         assert header.index > 0
 
 

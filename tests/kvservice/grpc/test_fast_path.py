@@ -292,7 +292,7 @@ async def test_monitor_shows_client_address_of_grpc_calls(node: Node, groups: Gr
         "",
         asyncio.get_running_loop(),
     )
-    running.connections.monitors.add(ear)
+    running.replica.monitors.add(ear)
     await asyncio.gather(*(client.kv.Set(set_request(b"k%d" % at)) for at in range(3)))
     await until(lambda: ear.heard.count(b"\r\n") == 3)
     assert len(re.findall(rb'\[0 127\.0\.0\.1:\d+\] "SET" "k\d" "v"', ear.heard)) == 3

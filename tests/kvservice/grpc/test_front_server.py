@@ -236,7 +236,7 @@ async def test_grpc_error_for_full_output_buffer_says_whether_call_may_have_run(
     await client.execute(b"SET", b"k", bytes(10_000))
     running.log.is_held = True
     taken = asyncio.ensure_future(failure_of(client.execute(b"GETDEL", b"k")))
-    await until(lambda: running.replica.node.proposals_pending > 0)
+    await until(lambda: running.replica.status.node.proposals_pending > 0)
     front_of(running).unsent_bytes_max = 0
     running.log.release()
     dropped, refused = await taken, await failure_of(client.execute(b"PING"))

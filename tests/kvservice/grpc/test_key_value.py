@@ -48,7 +48,7 @@ async def test_grpc_response_header_contains_ids_of_cluster_and_node_and_raft_te
     running, client = node
     first = (await set_key(client, b"k", b"1")).header
     second = (await set_key(client, b"k", b"2")).header
-    assert (first.cluster_id, first.node, first.term) == (CLUSTER_ID, "n1", running.replica.node.term)
+    assert (first.cluster_id, first.node, first.term) == (CLUSTER_ID, "n1", running.replica.status.node.term)
     assert 0 < first.index < second.index == running.machine.index
 
 

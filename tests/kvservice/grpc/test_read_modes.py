@@ -16,8 +16,8 @@ READS = [name for name in RIGHT if "read_mode" in METHODS[name].input_type.field
 
 
 def lose_leader(node: LocalNode) -> None:
-    node.replica.node.reads_at_once = False
-    node.replica.runner.on_leadership(None, False, node.replica.node.term + 1)
+    node.replica.status.node.reads_at_once = False
+    node.replica.runner.on_leadership(None, False, node.replica.status.node.term + 1)
 
 
 async def reads_of(client: Client, read_mode: int) -> dict[str, Message]:

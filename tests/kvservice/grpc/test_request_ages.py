@@ -63,7 +63,7 @@ async def refusal_of(running_call):
 def pass_time(running, seconds):
     now_ms = running._monotonic_ms() + seconds * 1000
     running._monotonic_ms = lambda: now_ms
-    running.replica.node.log_time._monotonic_ms = running._monotonic_ms
+    running.replica.status.node.log_time._monotonic_ms = running._monotonic_ms
 
 
 @pytest.mark.parametrize("write", WRITES)

@@ -27,7 +27,7 @@ async def test_bytes_of_request_are_freed_while_it_waits_for_the_disk(has_front)
         tracemalloc.start()
         try:
             call = asyncio.create_task(unary_bytes(client.channel, "Set", request))
-            await until(lambda: node.replica.node.bytes_pending > MB)
+            await until(lambda: node.replica.status.node.bytes_pending > MB)
             sizes = [trace.size for trace in tracemalloc.take_snapshot().traces if trace.size > MB]
         finally:
             tracemalloc.stop()

@@ -387,7 +387,21 @@ def test_active_expiry_shrinks_its_batches_when_keys_are_slow_to_remove(
 @pytest.mark.slow
 def test_active_expiry_keeps_up_with_fast_writer_of_short_lived_keys(ticker: Ticker) -> None:
     node, backlogs = ticker.node, []
-    upkeep, peer, turns = KeyUpkeep(node.replica), node.peer(), []
+    upkeep, peer, turns = (
+        KeyUpkeep(
+            node.replica.config,
+            node.replica.machine,
+            node.replica.stats,
+            node.replica.timers,
+            node.replica.runner,
+            node.replica.router,
+            node.replica.active_expiry,
+            node.replica.field_expiry,
+            node.replica.may_expire,
+        ),
+        node.peer(),
+        [],
+    )
     # Each slice seems to take half a millisecond, so the usual time is enough for a thousand keys.
     upkeep.now_ns, upkeep.continue_later = count(step=EXPIRE_SLICE_NS - 1).__next__, turns.append
     for number in range(25):

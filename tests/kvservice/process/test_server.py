@@ -144,7 +144,7 @@ async def test_snapshot_received_during_log_replay_gives_loading_errors_until_lo
     assert await said(again, "DBSIZE", "GET n", "GET old") == [loading] * 3
     assert "loading a snapshot" in again.server.reasons_not_ready()
     loaded.set()
-    await until(lambda: not again.server.replica.node.is_restoring)
+    await until(lambda: not again.server.replica.status.node.is_restoring)
     assert await said(again, "DBSIZE", "GET n", "GET old") == [b":1", b"20", b"$-1"]
     assert await again.stopped() == 0
 

@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.replica import Replica
+from kvservice.assembly.replica import ReplicaParts
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_commands
@@ -185,8 +184,7 @@ class Replaying:
         end = self.storage.recover(0, 0)
         loop = asyncio.get_running_loop()
         config = Config()
-        replica = Replica(config, TABLE, new_machine(), Stats(config), loop.call_soon, loop.call_later)
-        Connections(replica)
+        replica = ReplicaParts(config, TABLE, new_machine(), Stats(config), loop.call_soon, loop.call_later)
         self.machine = replica.machine
         raft = recovery.new_raft("n1", end, 0)
         self.node = Node(

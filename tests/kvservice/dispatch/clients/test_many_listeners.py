@@ -108,7 +108,7 @@ def test_full_tracking_table_is_not_scanned_on_every_read(pending, monkeypatch):
     searches, islice = [], tracking.islice
     monkeypatch.setattr(tracking, "islice", lambda *args: searches.append(args) or islice(*args))
     node = FakeNode(tracking_table_max_keys=1000)
-    table, peer = node.connections.tracking, node.peer()
+    table, peer = node.replica.tracking, node.peer()
     table.track(peer, TrackingMode())
     peer.pending = pending
     for number in range(1500):
@@ -119,7 +119,7 @@ def test_full_tracking_table_is_not_scanned_on_every_read(pending, monkeypatch):
 
 def test_tracking_table_counts_keys_and_key_client_pairs():
     node = FakeNode()
-    counts = node.connections.tracking.counts
+    counts = node.replica.tracking.counts
     first = client(node, "CLIENT TRACKING ON", "MGET a b a")
     second = client(node, "CLIENT TRACKING ON", "MGET b c")
     assert counts() == (3, 4, 0)

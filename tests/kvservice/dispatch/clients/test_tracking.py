@@ -24,29 +24,29 @@ def reader(node: FakeNode, keys: int) -> Peer:
     """Return a client that has asked for keys and waits for the answers."""
     peer = node.peer()
     peer.protocol = 3
-    node.connections.tracking.track(peer, TrackingMode())
+    node.replica.tracking.track(peer, TrackingMode())
     peer.pending = 1
     for number in range(keys):
-        node.connections.tracking.remember(peer, GET, [b"GET", b"%d" % number])
+        node.replica.tracking.remember(peer, GET, [b"GET", b"%d" % number])
     return peer
 
 
 def test_full_tracking_table_evicts_keys_only_after_pending_replies_are_sent() -> None:
     node = FakeNode(tracking_table_max_keys=3)
     peer = reader(node, 9)
-    assert node.connections.tracking.counts()[0] == 9
+    assert node.replica.tracking.counts()[0] == 9
     peer.pending = 0
-    node.connections.tracking.remember(peer, GET, [b"GET", b"last"])
-    assert node.connections.tracking.counts()[0] == 3
+    node.replica.tracking.remember(peer, GET, [b"GET", b"last"])
+    assert node.replica.tracking.counts()[0] == 3
 
 
 def test_client_tracking_keeps_keys_on_flush_while_replies_to_their_reads_are_unsent(node: FakeNode) -> None:
     peer = reader(node, 5)
-    node.connections.tracking.forget_all()
-    assert node.connections.tracking.counts()[0] == 5
+    node.replica.tracking.forget_all()
+    assert node.replica.tracking.counts()[0] == 5
     peer.pending = 0
-    node.connections.tracking.forget_all()
-    assert node.connections.tracking.counts()[0] == 0
+    node.replica.tracking.forget_all()
+    assert node.replica.tracking.counts()[0] == 0
 
 
 @pytest.mark.parametrize("is_broadcast", [False, True])
@@ -59,7 +59,7 @@ def test_tracking_invalidation_is_sent_after_reply_to_earlier_command(node: Fake
     peer.protocol = 3
     replies_before: list[int] = []
     peer.push = lambda _encoded: replies_before.append(len(peer.taken()))
-    node.connections.tracking.track(peer, mode)
+    node.replica.tracking.track(peer, mode)
     assert node.run(peer, "LRANGE list 0 -1") == [], "a long reply takes its time"
     assert node.run(writer, "DEL list") == [1]
     for _ in range(100):
@@ -88,11 +88,11 @@ def test_lowering_tracking_table_limit_invalidates_oldest_keys_gradually(
     node.send(node.peer(), "CONFIG SET tracking-table-max-keys 1")
     node.turn()
     node.commit()
-    assert node.connections.tracking.counts()[0] == 15
+    assert node.replica.tracking.counts()[0] == 15
     node.turn()
     assert peer.taken() == [invalidation(str(number)) for number in range(19)]
     node.run(peer, "CONFIG SET tracking-table-max-keys 0", "MGET a b c")
-    assert node.connections.tracking.counts()[0] == 4
+    assert node.replica.tracking.counts()[0] == 4
 
 
 @pytest.mark.parametrize(("command", "reply"), [("GETBIT big 0", 0), ("DEL other", 0)])

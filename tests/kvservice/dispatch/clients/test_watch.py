@@ -97,7 +97,7 @@ def test_watch_is_released_by_exec_discard_reset_unwatch_and_disconnect(node: Fa
     assert len(table_of(node)) == 1
     assert node.machine.databases[0].saver is not None
     if end == "a closed connection":
-        node.connections.transactions.end(peer)
+        node.replica.admitter.transactions.end(peer)
     else:
         before = {"EXEC": ["MULTI"], "DISCARD": ["MULTI"], "a spoilt EXEC": ["MULTI", "NOSUCH"]}.get(end, [])
         node.run(peer, *before, end.split()[-1])
@@ -112,7 +112,7 @@ def test_failed_attempt_to_unwatch_keys_is_retried(node: FakeNode) -> None:
     peer = node.peer()
     node.run(peer, "WATCH a")
     node.lead("n2", 2)
-    node.connections.transactions.end(peer)
+    node.replica.admitter.transactions.end(peer)
     node.turn()
     node.now_s += 100
     node.fire_timers()
@@ -120,7 +120,7 @@ def test_failed_attempt_to_unwatch_keys_is_retried(node: FakeNode) -> None:
     assert len(table_of(node)) == 1
     node.lead("n1", 3, is_leader=True)
     node.now_s += 100
-    node.connections.watches.tidy()
+    node.replica.watches.tidy()
     settle(node)
     assert len(table_of(node)) == 0
 
@@ -132,7 +132,7 @@ def test_restarted_node_removes_watches_from_before_restart(node: FakeNode) -> N
     peer = node.peer()
     node.run(peer, "WATCH b")
     node.now_s += 2
-    node.connections.watches.tidy()
+    node.replica.watches.tidy()
     settle(node)
     assert len(table_of(node)) == 1
     assert node.run(peer, "MULTI", "PING", "EXEC")[-1] != NULL_ARRAY
@@ -145,7 +145,7 @@ def test_leader_removes_watches_of_node_that_stays_down(node: FakeNode) -> None:
     machine.end_entry()
     for seconds, left in ((2.0, 1), (9.0, 1), (2.0, 0)):
         node.now_s += seconds
-        node.connections.watches.tidy()
+        node.replica.watches.tidy()
         settle(node)
         assert len(table_of(node)) == left
 

@@ -64,7 +64,7 @@ def test_publish_counts_subscribers_of_unreachable_node_until_it_must_have_disco
     for now_s in (0, closed_s + 2 * node.config.election_timeout_ms / 1000, closed_s + 10):
         node.now_s = now_s
         node.run(node.peer(), "SET k v")
-        node.connections.pubsub.tidy()
+        node.replica.pubsub.tidy()
         counts += node.run(node.peer(), "PUBLISH lock x")
     assert counts == [1, 1, 0]
 

@@ -45,7 +45,7 @@ class SlowedNode(FakeNode):
             for peer, lines in [*self.loads.items()]:
                 self.written[peer] += len(peer.taken())
                 if not (peer.pending or peer.holds):
-                    peer.id = self.connections.next_session_id() if reconnects else peer.id
+                    peer.id = self.replica.ids.next_session_id() if reconnects else peer.id
                     self.send(peer, *lines)
             self.now_s += TICK_SECONDS
             self.fire_timers()

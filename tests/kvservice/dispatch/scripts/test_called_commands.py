@@ -128,6 +128,6 @@ def test_client_tracking_includes_undeclared_key_read_by_script(options, is_trac
     reader.push = pushed.append
     assert together(node, [b"CLIENT", b"TRACKING", b"ON", *options], peers=[reader]) == [OK]
     together(node, script("return redis.call('GET', 'n')"), peers=[reader])
-    assert node.connections.tracking.counts() == (is_tracked, is_tracked, 0)
+    assert node.replica.tracking.counts() == (is_tracked, is_tracked, 0)
     together(node, UP)
     assert pushed == [b">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nn\r\n"] * is_tracked

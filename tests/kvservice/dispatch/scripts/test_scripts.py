@@ -103,7 +103,7 @@ class ScriptNode(FakeNode):
 
     def __init__(self, **settings: object) -> None:
         super().__init__(script_write_bytes_max="16mb", **settings)
-        self.lua = self.connections.node_commands.scripts.engine = HeldEngine(self)
+        self.lua = self.replica.node_commands.scripts.engine = HeldEngine(self)
         for source in BODIES:
             self.run(self.peer(), f"SCRIPT LOAD {source.decode()}")
         self.every_entry = [*self.driver.log]

@@ -25,17 +25,16 @@ from collections.abc import Callable
 from random import Random
 from typing import NamedTuple
 
+from kvservice.assembly.replica import ReplicaParts
 from kvservice.cluster.containment import Containment
 from kvservice.cluster.fitness import Fitness
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.cluster.voter_memory import VoterMemory
-from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.forwarding.forwarded import ForwardedStream
 from kvservice.dispatch.key_upkeep import KeyUpkeep
 from kvservice.dispatch.leader.maxmemory import MemoryLimit
 from kvservice.dispatch.partial_notifications import EarlierSubscribers
-from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError
 from kvservice.gateway.connection import Connection
 from kvservice.gateway.gate import Gate
@@ -98,16 +97,26 @@ class Parts:
         self.machine = machine = Machine(TABLE, config.databases, Random)
         machine.on_defect = platform.on_failed_command
         # Routes commands through Raft, and applies the log to the machine.
-        self.replica = Replica(config, TABLE, machine, stats, platform.soon, platform.after, platform.monotonic)
+        self.replica = ReplicaParts(config, TABLE, machine, stats, platform.soon, platform.after, platform.monotonic)
         # What INFO, CLIENT, CONFIG and the other commands about the node see.
         self.this_node = self.replica.this_node
         self.this_node.shutdown = platform.shutdown
-        # Admits the commands of all sessions, and hands them to the replica.
-        self.connections = Connections(self.replica)
+        # Takes the commands of all sessions.
+        self.connections = self.replica.connections
         EarlierSubscribers(machine, self.this_node, self.replica.timers)
         self.replica.begin_incarnation(config.name, platform.incarnation)
         self.members = Members(config.name, Addresses(""))
-        self.upkeep = KeyUpkeep(self.replica)
+        self.upkeep = KeyUpkeep(
+            self.replica.config,
+            self.replica.machine,
+            self.replica.stats,
+            self.replica.timers,
+            self.replica.runner,
+            self.replica.router,
+            self.replica.active_expiry,
+            self.replica.field_expiry,
+            self.replica.may_expire,
+        )
 
     def join(self, *, group: GroupPort, members: OtherMembers, shards: OtherShards) -> None:
         """Give the node its view of the cluster, and its ways to ask other nodes."""
@@ -115,10 +124,26 @@ class Parts:
 
     def start_serving(self, refusal: RedanError | None, own: OwnDuties) -> None:
         """Accept data commands, or refuse them with ``refusal``. Call this once the log is replayed."""
-        platform, replica, node, pubsub = self.platform, self.replica, self.this_node, self.connections.pubsub
+        platform, replica, node, pubsub = self.platform, self.replica, self.this_node, self.replica.pubsub
         assert hasattr(node, "shards"), "the node's owner has not called join"
         replica.status.refusal = refusal
-        self.eviction = MemoryLimit(replica, platform.random, platform.wall_clock_ms)
+        self.eviction = MemoryLimit(
+            replica.config,
+            replica.table,
+            replica.machine,
+            replica.stats,
+            replica.this_node,
+            replica.status,
+            replica.timers,
+            replica.runner,
+            replica.dispatcher,
+            replica.holds,
+            replica.pauses,
+            replica.room,
+            replica.indexing,
+            platform.random,
+            platform.wall_clock_ms,
+        )
         voter_memory = VoterMemory(replica.machine, replica.this_node, replica.client, self.members)
         voter_memory.check()
         switches = MasterSwitches(node, pubsub.announce)
@@ -141,7 +166,7 @@ class Parts:
             voter_memory=voter_memory.check,
             lazy_freeing=own.lazy_freeing,
             readiness=own.readiness,
-            watches=self.connections.watches.tidy,
+            watches=replica.watches.tidy,
             blocked_clients=replica.blocked.tidy,
             subscriptions=pubsub.tidy,
             master_switches=switches.check,
@@ -171,11 +196,11 @@ class Parts:
             replica.pipeline_parts,
             replica.earlier_writes,
             replica.blocked,
-            self.connections,
-            self.connections.node_commands,
-            self.connections.watches,
-            self.connections.pubsub,
-            self.connections.monitors,
+            replica.connections,
+            replica.node_commands,
+            replica.watches,
+            replica.pubsub,
+            replica.monitors,
             transport,
             crash_point,
             self.platform.on_failed_duty,
@@ -235,7 +260,25 @@ class Parts:
     ) -> ForwardedStream:
         """Build the receiving end of the commands that another node forwards."""
         replica = self.replica
-        return ForwardedStream(replica, peer, wake, flush)
+        return ForwardedStream(
+            replica.machine,
+            replica.this_node,
+            replica.status,
+            replica.ids,
+            replica.timers,
+            replica.runner,
+            replica.router,
+            replica.forwarder,
+            replica.read_modes,
+            replica.holds,
+            replica.paused_entries,
+            replica.room,
+            replica.admitted_writes,
+            replica.connections,
+            peer,
+            wake,
+            flush,
+        )
 
     def new_gate(self, limits: Limits, loop: AbstractEventLoop) -> Gate:
         """Build what drives the compiled front of the Redis ports."""

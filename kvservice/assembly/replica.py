@@ -1,16 +1,12 @@
-"""This node's replica of the data: the state machine, the Raft node, and everything that moves commands between them.
+"""Builds the parts that move commands between a node's sessions, its Raft node and its state machine.
 
-The router puts admitted commands into a log entry, into a ReadIndex round, or forwards them to the leader. The runner
-executes them on the state machine and delivers the replies. Blocked clients, lock calls and the duties of the leader
-follow the state machine and send commands of their own.
+The connections admit commands. The router puts them into a log entry or a ReadIndex round, or forwards them to the
+leader. The runner executes them on the state machine and delivers the replies. Blocked clients, lock calls and the
+duties of the leader follow the state machine and send commands of their own.
 
-The replica does not import the other half of this package, dispatch/connections. It reaches it only through
-``ConnectionsPort``.
+Where two parts need each other, the one that is built first gets a callback from here.
 
-Guarantees: one write path; no task, future or lock per command.
-Leaves to the caller: admission and the order of a session's commands (dispatch/connections); opening the log and
-setting ``node`` (cluster/state_loader).
-Reference: Raft thesis, section 6.4 (linearizable reads; a single voter needs no round).
+Leaves to the caller: opening the log and calling ``attach_node`` (cluster/state_loader).
 """
 
 from __future__ import annotations
@@ -18,14 +14,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from time import monotonic
-from typing import Protocol
 
+from kvservice.dispatch.admitter import Admitter
 from kvservice.dispatch.backpressure import Backpressure
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.catch_up import CatchUp
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.lock_calls import LockCalls
+from kvservice.dispatch.clients.monitors import Monitors
+from kvservice.dispatch.clients.pubsub import PubSub
+from kvservice.dispatch.clients.tracking import Tracking
 from kvservice.dispatch.clients.waiting_nodes import WaitingNodes
+from kvservice.dispatch.clients.watch import ClientWatches
+from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.dispatcher import Dispatcher
 from kvservice.dispatch.divergence import Divergence
 from kvservice.dispatch.drain import Drain
@@ -44,6 +45,7 @@ from kvservice.dispatch.leader.expired_leases import LeaseExpiry
 from kvservice.dispatch.leader.may_expire import may_expire
 from kvservice.dispatch.leader.throttle import Throttle
 from kvservice.dispatch.local_reads import LocalReads
+from kvservice.dispatch.node_commands import NodeCommands
 from kvservice.dispatch.pauses import Pauses
 from kvservice.dispatch.pipeline_parts import PipelineParts
 from kvservice.dispatch.read_modes import ReadModes
@@ -71,25 +73,8 @@ from replication.follower_lease_node import FollowerLeaseNode
 from replication.node import Node
 
 
-class ConnectionsPort(Protocol):
-    """What the replica needs of dispatch/connections."""
-
-    has_other_shards: bool
-
-    on_submit: Callable[[], None] | None
-
-    def submit(self, session: Session, commands: list[Args], raw: bytes | None) -> None:
-        """Admit commands of the node itself, or commands that another node has forwarded."""
-
-    def resume(self, session: Session) -> None:
-        """Continue with a session after one of its holds has ended."""
-
-    def admit_as_leader(self, call: Call) -> Call:
-        """Apply the leader's checks to a call that was admitted while another node was the leader."""
-
-
-class Replica:
-    """Builds the parts of the replica, and runs or proposes commands that have been admitted."""
+class ReplicaParts:
+    """The parts of kvservice/dispatch, and the callbacks that connect them."""
 
     def __init__(
         self,
@@ -105,7 +90,6 @@ class Replica:
         self.table = table
         self.machine = machine
         self.stats = stats
-        self.connections: ConnectionsPort
         self.status = status = ReplicaStatus()
         self.ids = ids = UniqueIds(config.name, config.shard)
         self.timers = timers = Timers(call_soon, call_later, now, lambda: self.runner.wall_clock_ms())
@@ -173,21 +157,81 @@ class Replica:
         self._abandoned_import = AbandonedImport(machine, status, timers, client, self.may_expire)
         self._config_changed(frozenset())
 
-    # -- starting and stopping ----------------------------------------------------------------------------------------
-
-    def attach(self, connections: ConnectionsPort) -> None:
-        """Accept the connections that this replica serves. They are built second, because they need the replica."""
-        self.connections = connections
+        self.watches = ClientWatches(machine, status, ids, timers, client, self.this_node)
+        self.pubsub = PubSub(config, machine, status, ids, timers, client)
+        self.monitors = Monitors(table, machine.context, timers.soon)
+        self.tracking = Tracking(runner, holds, self.this_node.sessions, timers.soon)
+        self.admitter = Admitter(
+            machine,
+            self.this_node,
+            status,
+            timers,
+            runner,
+            router,
+            self.dispatcher,
+            read_modes,
+            pauses,
+            self.room,
+            self.admitted_writes,
+            self.divergence,
+            self.watches,
+            self.monitors,
+            lambda: self.connections.has_other_shards,
+        )
+        self.node_commands = NodeCommands(
+            machine,
+            self.this_node,
+            status,
+            ids,
+            timers,
+            client,
+            runner,
+            router,
+            holds,
+            pauses,
+            self.room,
+            self.admitted_writes,
+            self.dataset_walks,
+            self.earlier_writes,
+            self.blocked,
+            self.lock_calls,
+            self.catch_up,
+            self.watches,
+            self.pubsub,
+            self.monitors,
+            self.tracking,
+        )
+        self.connections: Connections = Connections(
+            machine,
+            self.this_node,
+            status,
+            timers,
+            runner,
+            router,
+            self.dispatcher,
+            read_modes,
+            immediate_reads,
+            holds,
+            pauses,
+            self.pipeline_parts,
+            self.room,
+            self.admitted_writes,
+            self.write_limits,
+            self.speculator,
+            self.shared_calls,
+            self.blocked,
+            self.lock_calls,
+            self.node_commands,
+            self.pubsub,
+            self.monitors,
+            self.tracking,
+            self.admitter,
+        )
 
     def begin_incarnation(self, node_name: str, number: int) -> None:
         """Set the node's name and the number of this run of its process, which differs at every start."""
         self.ids.begin_incarnation(node_name, number)
         self.forwarder.origin = self.ids.incarnation
-
-    @property
-    def node(self) -> Node | StartingNode:
-        """The Raft node, or a placeholder until the log is open."""
-        return self.status.node
 
     def attach_node(self, node: Node | StartingNode) -> None:
         """Give the parts the Raft node, once the log is open."""
@@ -214,7 +258,7 @@ class Replica:
     def _take_over_locally(self, call: Call) -> None:
         """Run a call that was waiting in the forwarder when this node became the leader."""
         call.session.remove_pending()
-        self.router.take_over(self.connections.admit_as_leader(call))
+        self.router.take_over(self.admitter.admit_as_leader(call))
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
         config = self.config
