@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from kvservice.dispatch import holds
 from kvservice.node.metrics import figures
 from kvservice.protocol.session import CONNECTION, Hold
 from tests.kvservice.fake_node import FakeNode
@@ -24,9 +25,15 @@ def samples(node, label):
 
 def test_every_reason_keeps_its_label_and_is_in_the_manual():
     assert [reason.label for reason in Hold] == LABELS
-    for page in ("guides/monitoring.md", "internals/command-path.md"):
-        rows = re.findall(r"^\| `(\w+)` \|", (DOCS / page).read_text(), re.MULTILINE)
-        assert set(LABELS) <= set(rows), page
+    rows = re.findall(r"^\| `(\w+)` \|", (DOCS / "guides/monitoring.md").read_text(), re.MULTILINE)
+    assert set(LABELS) <= set(rows)
+
+
+def test_every_reason_has_an_owner():
+    owners = dict(re.findall(r"^ *(\w+)  +(\w+/[\w/]+)  ", holds.__doc__, re.MULTILINE))
+    assert sorted(owners) == sorted(LABELS)
+    for reason in Hold:
+        assert f"Hold.{reason.name}" in (DOCS.parent / "kvservice" / f"{owners[reason.label]}.py").read_text()
 
 
 @pytest.mark.parametrize("reason", Hold, ids=lambda reason: reason.label)
