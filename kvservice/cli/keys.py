@@ -12,11 +12,9 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import sys
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from itertools import chain, islice
 from math import isfinite
 from pathlib import Path
@@ -70,7 +68,6 @@ STEP_KEYS: Final = 10_000
 """Batch size for a prefix that is too large to delete atomically. Other clients are served between batches."""
 STEP_FIELDS: Final = 1_000
 """Fields whose TTLs one call reads, so that the request stays small."""
-LEVEL_WITHOUT_FIELD_TTLS: Final = re.compile(r"redan_feature_level:[12]\b")
 ABSENT: Final = "(none)"
 """What a table shows for a missing value."""
 
@@ -421,22 +418,16 @@ def _fields_of(client: Client, key: bytes, listing: Listing) -> tuple[tuple[str,
 
 
 def _ttls_of(client: Client, key: bytes, fields: list[bytes]) -> list[float | None] | None:
-    """Return the TTLs of fields: none if the cluster has no expiring fields yet, None if the user may not read them."""
-    from redan_client import RedanError, RequestError
+    """Return the TTLs of fields, or None if the user may not read them."""
+    from redan_client import RedanError
 
-    # The client would retry a call that needs a newer version until its timeout.
-    with suppress(RequestError):
-        if LEVEL_WITHOUT_FIELD_TTLS.search(str(client.execute("INFO", "raft"))):
-            return []
     try:
         steps = range(0, len(fields), STEP_FIELDS)
         return [ttl for at in steps for ttl in client.hash_ttl(key, *fields[at : at + STEP_FIELDS])]
     except RedanError as error:
         if error.code == "PERMISSION_DENIED":
             return None
-        if error.code != "UNIMPLEMENTED" and error.reason != "NEWER_VERSION_NEEDED":
-            raise
-        return []
+        raise
 
 
 def _element_as_json(columns: Sequence[str], element: Sequence[bytes | float | None]) -> dict[str, Any]:

@@ -230,6 +230,7 @@ def _target(connection: Connection, timeout: float, endpoints: Sequence[str], cl
 @contextmanager
 def _running(connection: Connection) -> Iterator[Display]:
     """Yield the display; turn a failure or a signal into a message and an exit code."""
+    from kvservice.cluster.client import NO_SUCH_CALL
     from kvservice.migration.display import Display
     from kvservice.migration.errors import MigrationError
     from kvservice.migration.target import FIRST_ANSWER_SECONDS
@@ -247,7 +248,7 @@ def _running(connection: Connection) -> Iterator[Display]:
     except MigrationError as error:
         problem = str(error)
     except RedanError as error:
-        cause = "it is not a node, or runs an older version" if error.code == "UNIMPLEMENTED" else error
+        cause = NO_SUCH_CALL if error.code == "UNIMPLEMENTED" else error
         problem = f"the cluster at {','.join(connection.endpoints)}: {cause}"
     except OSError as error:
         problem = f"{error.filename}: {error.strerror}" if error.filename else str(error)

@@ -52,7 +52,7 @@ def diff(connection: Connection, limit: int, output: OutputFormat, timeout: floa
     else:
         _print_differences(found)
     for member in found.not_compared:
-        complain(f"{member} was not compared: it does not answer, runs an earlier version, or is behind")
+        complain(f"{member} was not compared: it does not answer, or is behind")
     if found.keys or found.tables or found.not_compared:
         raise Exit(EXIT_FAILURE)
 

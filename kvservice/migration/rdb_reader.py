@@ -51,9 +51,9 @@ class Keys(NamedTuple):
     key_count: int
     expanded_bytes: int
     is_newer: bool = False
-    """Whether it is a single key of a type that needs feature level 3."""
+    """Whether it is a single key of a type that is newer than Redis 7.2."""
     is_document: bool = False
-    """Whether it is a single document, which needs feature level 6."""
+    """Whether it is a single document."""
 
 
 class Piece(NamedTuple):
@@ -64,7 +64,6 @@ class Piece(NamedTuple):
     record: bytes
     is_first: bool
     is_last: bool
-    is_newer: bool
 
 
 class Library(NamedTuple):
@@ -298,7 +297,7 @@ class RdbReader:
         for element in source:
             element_bytes = rdb.expanded_bytes(kind, element)
             if elements and size + element_bytes > PIECE_BYTES:
-                yield Piece(self._database, key, _record(head, elements), is_first, is_last=False, is_newer=is_newer)
+                yield Piece(self._database, key, _record(head, elements), is_first, is_last=False)
                 elements, size, is_first = [], 0, False
             elements.append(element)
             size += element_bytes
@@ -308,7 +307,7 @@ class RdbReader:
         if is_first:
             yield Keys(self._database, record, 1, max(size, len(record)), is_newer)
         else:
-            yield Piece(self._database, key, record, is_first=False, is_last=True, is_newer=is_newer)
+            yield Piece(self._database, key, record, is_first=False, is_last=True)
 
     def _module_state(self) -> Iterator[Refusal]:
         is_empty = _EMPTY_STATE.match(self._buffer.peek(_EMPTY_STATE_BYTES))

@@ -110,7 +110,6 @@ _PARAMETERS: Final = (
     _plain("tls-auth-clients-user"),
     RedisSetting("aclfile", "aclfile", lambda config: str(config.aclfile or "")),
 )
-NO_NAMES: Final[Mapping[str, str]] = {}
 REDIS_SETTINGS: Final[Mapping[str, RedisSetting]] = {row.name: row for row in _PARAMETERS}
 
 
@@ -119,13 +118,10 @@ def redis_settings(config: Config) -> dict[str, str]:
     return {row.name: row.write(config) for row in _PARAMETERS}
 
 
-def change_redis_settings(
-    config: Config, pairs: Sequence[tuple[str, str]], kept: Mapping[str, str] = NO_NAMES
-) -> frozenset[str]:
+def change_redis_settings(config: Config, pairs: Sequence[tuple[str, str]]) -> frozenset[str]:
     """Apply the name-value pairs of CONFIG SET, and return the fields whose value changed.
 
     Raises ConfigSetError and changes nothing if a name is unknown, repeated or immutable, or a value is invalid.
-    ``kept`` maps parameters that must keep their current value to the error text for an attempt to change them.
     """
     rows: list[tuple[RedisSetting, str]] = []
     for name, value in pairs:
@@ -144,9 +140,6 @@ def change_redis_settings(
             changes |= _read_output_limits(value, row.write(config))
         else:
             changes[row.field] = _read(row, value)
-    for row, _value in rows:
-        if row.name in kept and changes[row.field] != getattr(config, row.field):
-            raise _refusal(row.name, kept[row.name])
     before = {field: getattr(config, field) for field in changes}
     try:
         config.change(changes)

@@ -128,17 +128,6 @@ async def test_cli_show_exits_with_4_if_user_may_not_read_ttls_of_fields(capsys:
             assert "HPTTL" in await Terminal(node.api.address, capsys).run("show", "k", "-o", output, code=4)
 
 
-async def test_cli_shows_hash_without_calling_hpttl_in_cluster_with_older_nodes(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
-    async with serving() as (node, client):
-        await client.execute(b"HSET", b"k", b"a", b"1")
-        node.machine.reported_level = 2
-        assert node.machine.level == 2
-        assert await Terminal(node.api.address, capsys).run("show", "k") == "FIELD  VALUE\na      1\n"
-        assert "hpttl" not in str(await client.execute(b"INFO", b"commandstats"))
-
-
 async def test_cli_show_command_truncates_list_at_requested_limit(capsys: pytest.CaptureFixture[str]) -> None:
     async with serving() as (node, client):
         await client.execute(b"RPUSH", b"k", *(b"%d" % number for number in range(5)))
