@@ -301,7 +301,7 @@ class FastPath:
         self.is_taking = False
         """Whether ``take`` is running, in which case the front flushes without ``flush_soon``."""
         self._get, self._set = find(path_of(GET)), find(path_of(SET))
-        self._rules = ("", False, 0, 0)
+        self._rules = ("", False, 0)
         self._cluster_id = b""
         """Calls that name any other go to their servicers. A node learns its cluster once, and keeps it."""
         status.on_leader_change.append(self._leader_changed)

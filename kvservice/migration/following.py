@@ -12,8 +12,9 @@ from typing import BinaryIO, Protocol
 
 from kvservice.migration.command_reader import Write
 from kvservice.migration.display import Display
-from kvservice.migration.loader import Loader, Progress
+from kvservice.migration.loader import Loader
 from kvservice.migration.rdb_reader import Part
+from kvservice.migration.record import Progress
 from kvservice.migration.replica import Replica
 from kvservice.migration.scanner import Scanner
 from kvservice.migration.source import RefusedError, Source

@@ -26,8 +26,9 @@ from kvservice.migration.command_reader import CommandReader
 from kvservice.migration.display import Display
 from kvservice.migration.drain import FullError
 from kvservice.migration.errors import CannotResumeError, MigrationError, TruncatedError
-from kvservice.migration.loader import Loader, Progress
+from kvservice.migration.loader import Loader
 from kvservice.migration.rdb_reader import Part, RdbReader
+from kvservice.migration.record import Progress
 from kvservice.migration.source import CHANGES, Link, RefusedError, Source, check_server
 from kvservice.migration.source_memory import SourceMemory
 from kvservice.migration.switch import Switch

@@ -25,8 +25,9 @@ from kvservice.migration.command_reader import SENTINEL_CHANNEL, Write
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.key_reader import SCAN_KEYS, Dump, KeyReader, key_counts, parts_of
-from kvservice.migration.loader import Loader, Progress
+from kvservice.migration.loader import Loader
 from kvservice.migration.rdb_reader import Library, Part, Refusal
+from kvservice.migration.record import Progress
 from kvservice.migration.replica import POLL_SECONDS, QUIET_SECONDS, RECONNECTS_MAX, SILENCE_SECONDS_MAX
 from kvservice.migration.source import CHANGES, RefusedError, Source, change_count
 from kvservice.migration.source_memory import SourceMemory

@@ -145,7 +145,7 @@ def test_import_lists_rejected_keys_and_imports_the_rest(node: Node, source: Ser
     assert "key-bytes-max" in reasons[f'db0 "{"k" * 70_000}"']
     assert "max" in reasons['db0 "huge"']
     assert "between 0 and 15" in reasons['db19 "far"']
-    assert "exists" in reasons[r'db0 "a\"\x0a\x1b"']
+    assert "exists" in reasons[r'db0 "a\"\n\x1b"']
     assert "exists" in reasons['"shop"']
     assert node("MGET fine", 'a"\n\x1b') == ["1", "mine"]
 
