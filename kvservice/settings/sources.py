@@ -36,12 +36,8 @@ from kvservice.settings.written_text import (
 CONFIG_VARIABLE: Final = "REDAN_CONFIG"
 # For tests only: kvservice.process.server reads it, and kills the process at the named crash point.
 CRASH_POINT_VARIABLE: Final = "REDAN_CRASH_POINT"
-# persistence.compiled reads it at import time, before the settings are loaded.
-COMPILED_VARIABLE: Final = "REDAN_COMPILED"
 LOCK_TOKEN_VARIABLE: Final = "REDAN_LOCK_TOKEN"  # `redan ctl lock` sets it for its command, which may start a node
-NON_SETTING_VARIABLES: Final = frozenset(
-    {CONFIG_VARIABLE, CRASH_POINT_VARIABLE, COMPILED_VARIABLE, LOCK_TOKEN_VARIABLE}
-)
+NON_SETTING_VARIABLES: Final = frozenset({CONFIG_VARIABLE, CRASH_POINT_VARIABLE, LOCK_TOKEN_VARIABLE})
 LIST_KINDS: Final = frozenset({"listening", "optional listening", "addresses", "host names", "members"})
 # The parsers of these types explain what is wrong, so their own message is shown.
 EXPLAINED_KINDS: Final = frozenset(

@@ -69,7 +69,7 @@ class Server:
         self._connections_max = options.connections_max
         self._loop = asyncio.get_running_loop()
         self._listeners: list[socket.socket] = []
-        self._arriving: set[asyncio.Task[object]] = set()
+        self._arriving: set[asyncio.Task[compiled.TlsContext | None]] = set()
         """A task for each accepted connection that waits for its first byte or for the PEM files."""
         self._connections: set[compiled.Connection] = set()
         self._authenticated: set[compiled.Connection] = set()
@@ -160,7 +160,9 @@ class Server:
             self._context = await asyncio.to_thread(tls_context, tls)
         return self._context
 
-    def _arrived(self, connected: socket.socket, address: tuple[str, int], task: asyncio.Task[object]) -> None:
+    def _arrived(
+        self, connected: socket.socket, address: tuple[str, int], task: asyncio.Task[compiled.TlsContext | None]
+    ) -> None:
         self._unauthenticated.discard(task.cancel)
         with connected, suppress(OSError, asyncio.CancelledError):
             tls = task.result()

@@ -135,7 +135,8 @@ def test_env_file_parses_the_same_with_any_line_ending_or_byte_order_mark(home: 
         ("REDAN_REQUIREPAS=secret", "did you mean REDAN_REQUIREPASS?"),
         ("redan_requirepass=secret", "did you mean REDAN_REQUIREPASS?"),
         ("REDAN_SHARD_WAITS_AT_START=no", "has been removed; leave it out, and run `redan ctl shard serve`"),
-        ("REDAN_COMPILED=no", "set it in the environment"),
+        ("REDAN_COMPILED=no", "has been removed; leave it out"),
+        ("REDAN_CRASH_POINT=x", "set it in the environment"),
     ],
 )
 def test_malformed_or_ambiguous_env_file_line_is_rejected(home: Path, line: str, cause: str) -> None:
