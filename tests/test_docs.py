@@ -41,6 +41,7 @@ FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 SPAN = re.compile(r"`([^`\n]+)`")
 PYTHON_NAMES = {"redan_client", "redan_testing", "redan_cluster", "redan_single"}
+INFO_FIELDS = {"redan_grpc_server", "redan_hot_path"}
 NAMED_PAGE = re.compile(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?")
 BUILT = {"__pycache__", "build", "data", "dist", "node_modules", "target"}
 PYTHON_FILE = re.compile(r"[a-z_/]+\.py")
@@ -175,7 +176,7 @@ def test_monitoring_docs_list_exactly_the_exported_metrics() -> None:
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
 def test_metrics_named_in_documentation_exist(path: Path) -> None:
     table = first_cells(section_of(METRICS, "Metrics"))
-    assert set(re.findall(r"`(redan_[a-z_]+)", prose_of(path))) - PYTHON_NAMES <= table
+    assert set(re.findall(r"`(redan_[a-z_]+)", prose_of(path))) - PYTHON_NAMES - INFO_FIELDS <= table
 
 
 def test_docs_generator_extracts_metrics_from_constructor_calls() -> None:
