@@ -14,6 +14,9 @@ A new part belongs to step 1, or to step 4 if it needs the keys, and its periodi
 socket, a file or a thread belongs to the owner, which also stops it, and its periodic work to ``OwnDuties``. Parts add
 their listeners as they are built, so the order of building is also the order in which listeners are called.
 
+A part gets the parts that it uses, never this object. Code that builds parts later, such as one for each connection,
+gets one of the ``new_`` methods.
+
 Guarantees: no argument or field here has a default, so mypy finds one that an owner forgets. The process does not start
 while a callback is still ``unconnected`` (replication/wiring).
 """
@@ -96,26 +99,28 @@ class Parts:
         # The replicated state: keys and tables.
         self.machine = machine = Machine(TABLE, config.databases, Random)
         machine.on_defect = platform.on_failed_command
-        # Routes commands through Raft, and applies the log to the machine.
-        self.replica = ReplicaParts(config, TABLE, machine, stats, platform.soon, platform.after, platform.monotonic)
+        # Admits commands, routes them through Raft, and applies the log to the machine.
+        self.replica = replica = ReplicaParts(
+            config, TABLE, machine, stats, platform.soon, platform.after, platform.monotonic
+        )
         # What INFO, CLIENT, CONFIG and the other commands about the node see.
-        self.this_node = self.replica.this_node
+        self.this_node = replica.this_node
         self.this_node.shutdown = platform.shutdown
         # Takes the commands of all sessions.
-        self.connections = self.replica.connections
-        EarlierSubscribers(machine, self.this_node, self.replica.timers)
-        self.replica.begin_incarnation(config.name, platform.incarnation)
+        self.connections = replica.connections
+        EarlierSubscribers(machine, self.this_node, replica.timers)
+        replica.begin_incarnation(config.name, platform.incarnation)
         self.members = Members(config.name, Addresses(""))
         self.upkeep = KeyUpkeep(
-            self.replica.config,
-            self.replica.machine,
-            self.replica.stats,
-            self.replica.timers,
-            self.replica.runner,
-            self.replica.router,
-            self.replica.active_expiry,
-            self.replica.field_expiry,
-            self.replica.may_expire,
+            config,
+            machine,
+            stats,
+            replica.timers,
+            replica.runner,
+            replica.router,
+            replica.active_expiry,
+            replica.field_expiry,
+            replica.may_expire,
         )
 
     def join(self, *, group: GroupPort, members: OtherMembers, shards: OtherShards) -> None:
@@ -176,7 +181,7 @@ class Parts:
         )
         """They may read and change keys, so the owner runs them through ``Machine.between_entries``."""
 
-    # -- parts that the owner has built when it has their other arguments ----------------------------------------------
+    # -- parts that need arguments from the owner ----------------------------------------------------------------------
 
     def new_shards(self, transport: Transport, crash_point: CrashPoint) -> Shards:
         """Build this node's part in a cluster with shards."""

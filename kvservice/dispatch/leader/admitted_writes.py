@@ -79,7 +79,7 @@ class AdmittedWrites:
         self._waiting = holds.sessions(Hold.MEMORY)
         self.size_bytes = 0
         self.process_bytes = NO_LIMIT
-        """The memory available to the smallest voter. The replica sets it from its budget."""
+        """The memory available to the smallest voter. The assembly sets it from the budget."""
 
     # -- how much room there is ---------------------------------------------------------------------------------------
 

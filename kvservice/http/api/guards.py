@@ -89,7 +89,7 @@ async def user_of(
     """
     if isinstance(status.refusal, Loading) and not is_status:
         raise Loading  # users and their passwords are part of what is being loaded
-    permissions, address = permissions, address_of(request)
+    address = address_of(request)
     authorization = request.headers.get("authorization")
     certificate_user = b""
     if authorization is None:

@@ -41,7 +41,7 @@ async def test_cli_status_shows_single_node_as_leader(capsys: pytest.CaptureFixt
         assert await ctl("status", "-o", "json", "--endpoint", str(node.api.address)) == 0
         seen = json.loads(capsys.readouterr().out)
         assert (seen["leader"], seen["problems"]) == ("n1", [])
-        assert seen["nodes"][0]["commit_index"] == node.replica.node.commit_index
+        assert seen["nodes"][0]["commit_index"] == node.replica.status.node.commit_index
         node.health.reasons.append("draining")
         assert await ctl("status", "--endpoint", str(node.api.address)) == 1
         assert "n1 is not ready: draining" in capsys.readouterr().err
