@@ -50,6 +50,7 @@ def read_variables(path: Path) -> dict[str, str]:
 
 def _is_literal(value: str, written: str) -> bool:
     return any(
-        set(value).isdisjoint(interpreted) and re.match(rf"\s*{quote}{re.escape(value)}{quote}(\s|$)", written)
+        set(value).isdisjoint(interpreted)
+        and re.match(rf"\s*+{quote}{re.escape(value)}{quote}(\s|$|(?<=\s)#)", written)
         for quote, interpreted in _INTERPRETED.items()
     )

@@ -9,8 +9,8 @@ from typing import Final
 
 import pytest
 
+from kvservice.cli.exit_codes import EXIT_CLEAN
 from kvservice.cli.program import run_command
-from kvservice.cli.settings import EXIT_CLEAN
 from replication.feature_level import NEWEST_LEVEL, OLDEST_SERVING_LEVEL
 from tests.harness.backups import redan, restored
 from tests.harness.cluster_processes import ClusterProcesses

@@ -63,7 +63,7 @@ def test_aclfile_parsing_ignores_bom_line_endings_comments_and_whitespace(aclfil
         (b"user a on >hunter2 ~* +@all # admin", ":1: a comment needs a line of its own"),
         (b"user a on #hunter2 (old", ":1: a comment needs a line of its own"),
         (b"user a +nothing", ":1: rule 1: Unknown command"),
-        ("user a >hunter2".encode("utf-16"), "UTF-16"),
+        ("user a >hunter2".encode("utf-16"), "not UTF-8 text"),
     ],
 )
 def test_aclfile_error_reports_line_number_without_password(aclfile, content, said):

@@ -167,7 +167,7 @@ def test_text_log_format_escapes_terminal_control_characters(lines: Lines) -> No
     log.warning(Event.PEER_LOST, error="\x1b[2J\nforged\u202e")
     log.error(Event.COMMAND_DEFECT, exc_info=ValueError("\x1b[2J\u202e"))
     assert all(line.isprintable() for line in stream.getvalue().split("\n"))
-    assert "\\x1b[2J\\nforged\\u202e" in stream.getvalue()
+    assert "\\x1b[2J\\nforged\\xe2\\x80\\xae" in stream.getvalue()
     assert lines.getvalue() == ""
 
 

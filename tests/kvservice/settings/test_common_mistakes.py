@@ -128,6 +128,7 @@ def test_env_file_parses_the_same_with_any_line_ending_or_byte_order_mark(home: 
         ("REDAN_REQUIREPASS='secret'#1", "line 1: the value of REDAN_REQUIREPASS has $"),
         ("REDAN_REQUIREPASS='secret\nREDAN_NAME=a'", "line 1 is not NAME=value"),
         ("\u200bREDAN_REQUIREPASS=secret", "line 1 is not NAME=value"),
+        ("REDAN_REQUIREPASS= ''#secret", "line 1: the value of REDAN_REQUIREPASS has $"),
         ("REDAN_REQUIREPASS", "line 1 is not NAME=value"),
         ("REDAN_REQUIREPASS=secret$1", "line 1: the value of REDAN_REQUIREPASS has $"),
         ('REDAN_REQUIREPASS="secret', "has a quote that is not closed"),
