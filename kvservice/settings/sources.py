@@ -10,7 +10,6 @@ Precedence: flag, then REDAN_… variable, then TOML or environment file (`--con
 """
 
 import re
-import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -210,6 +209,8 @@ def _from_file(path: Path | None, problems: list[str]) -> Iterator[Given]:
 
 
 def _from_toml_file(path: Path) -> Iterator[Given]:
+    import tomllib  # imported late, because it would slow down the start of a node without such a file
+
     # The final newline makes the parser report a line number for an unclosed quote too.
     for name, value in tomllib.loads("\n".join([*read_lines(path, CONFIG_FILE_BYTES_MAX), ""])).items():
         yield Given(name.replace("-", "_"), value, f"{path}: {name}", f"file {path}", str)
