@@ -22,6 +22,7 @@ from kvservice.migration.errors import MigrationError
 from kvservice.migration.index_state import Item, saved_indexes
 from kvservice.rdb import file as rdb
 from kvservice.rdb import hash_templates
+from kvservice.rdb.compiled import skip_keys
 from kvservice.rdb.file import Skip, counted, fixed, sequence, skip_length, skip_string
 from kvservice.rdb.listpack import texts_of_listpack
 from kvservice.rdb.strings import BadPayload, CutShort, byte_at, encoded_length, encoded_string, length_at, string_at
@@ -176,7 +177,7 @@ class RdbReader:
     def _records(self) -> Iterator[Part]:
         buffer = self._buffer
         while True:
-            count, size, end = rdb.skip_common_keys(buffer.content, buffer.at, BATCH_BYTES, BATCH_KEYS)
+            count, size, end = skip_keys(buffer.content, buffer.at, BATCH_BYTES, BATCH_KEYS)
             if count:
                 self._last = Keys(self._database, self._take(fixed(end - buffer.at)), count, size)
                 yield self._last

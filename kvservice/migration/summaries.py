@@ -19,6 +19,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest
 
 from kvservice.commands.hyperloglog import registers
+from kvservice.commands.hyperloglog.registers_compiled import united
 from kvservice.commands.scripting.shebang import library_name
 from kvservice.documents.spelling import SpellingError
 from kvservice.errors import RequestError
@@ -140,7 +141,7 @@ def _registers_of(text: bytes) -> bytes:
     """Return the registers of a HyperLogLog, which may be sparse or dense; any other string as it is."""
     encoding = text[registers.ENCODING_AT] if len(text) > registers.HEAD_BYTES else None
     if encoding == registers.SPARSE or (encoding == registers.DENSE and len(text) == registers.DENSE_BYTES):
-        return registers.united(registers.NO_REGISTERS, text) or text
+        return united(registers.NO_REGISTERS, text) or text
     return text
 
 

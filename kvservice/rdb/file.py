@@ -217,6 +217,3 @@ VALUES: Final[dict[int, Skip]] = {
     types.MODULE: skip_document,
 }
 """Skips a whole value, for each type that Redan can store. A type without a count is packed into one string."""
-
-
-skip_common_keys: Final = compiled.skip_keys

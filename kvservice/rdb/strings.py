@@ -25,7 +25,6 @@ INT8, INT16, INT32, LZF = range(ENCODED, ENCODED + 4)
 LENGTH_32: Final = 0x80
 LENGTH_64: Final = 0x81
 INTEGERS: Final = {INT8: Struct("<b"), INT16: Struct("<h"), INT32: Struct("<i")}
-SCORE: Final = Struct("<d")
 
 Scored = tuple[bytes, float]
 Found = TypeVar("Found")

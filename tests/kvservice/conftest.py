@@ -26,10 +26,10 @@ def oracle() -> Iterator[Oracle]:
 @pytest.fixture
 def slow_bitcount(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make each BITCOUNT of a key take at least 5 ms, however fast the machine is."""
-    count_ones = bits._count_ones
+    count_ones = bits.count_ones
 
     def count_slowly(piece: bytes) -> int:
         time.sleep(0.005)
         return count_ones(piece)
 
-    monkeypatch.setattr(bits, "_count_ones", count_slowly)
+    monkeypatch.setattr(bits, "count_ones", count_slowly)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 import redis
 
-from kvservice.rdb import lzf
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.backups import back_up, restored
 from tests.harness.cluster_processes import ClusterProcesses
@@ -38,11 +37,7 @@ def test_128_mib_bitmap_survives_copy_snapshot_backup_and_failover(tmp_path):
         assert (client.bitcount("seen"), client.bitpos("seen", 1, -1)) == (len(OFFSETS), BITS - 1)
         assert client.bitop("NOT", "unseen", "seen") == BITS // 8
         assert (client.bitcount("unseen"), client.delete("unseen")) == (BITS - len(OFFSETS), 1)
-        if lzf.compress is lzf.no_compression:
-            # The payload would be longer than an argument may be.
-            assert client.copy("seen", "again")
-        else:
-            assert client.restore("again", 0, client.dump("seen"))
+        assert client.restore("again", 0, client.dump("seen"))
         assert client.execute_command("DIGEST", "again") == client.execute_command("DIGEST", "seen")
         assert (client.delete("again"), patient(leader).get("seen") == expected) == (1, True)
         assert patient(leader).save()

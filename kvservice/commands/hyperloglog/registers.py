@@ -24,7 +24,6 @@ from collections.abc import Iterator, Sequence
 from math import inf, sqrt
 from typing import Final
 
-from kvservice.commands.hyperloglog.registers_compiled import united as united
 from kvservice.keyspace.values import INT64_MIN
 
 Text = bytes | bytearray
