@@ -45,7 +45,7 @@ command = CommandGroup("pubsub")
 
 
 @command(
-    "publish channel message", "pubsub loading stale fast", since="2.0.0", level=2,
+    "publish channel message", "pubsub loading stale fast", since="2.0.0",
     complexity="O(N+M) where N is the number of subscribers and M the number of patterns", access="write",
     channels=slice(1, 2), changes=no_keys,
 )  # fmt: skip
@@ -60,7 +60,7 @@ def publish(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "spublish shardchannel message", "pubsub loading stale fast", keys="not_key", since="7.0.0", level=2,
+    "spublish shardchannel message", "pubsub loading stale fast", keys="not_key", since="7.0.0",
     positions=ONE_KEY, complexity="O(N+M) where N is the number of subscribers and M the number of patterns",
     find_keys=no_keys, slot_keys=lambda args: args[1:2], access="write", channels=slice(1, 2), changes=no_keys,
 )  # fmt: skip
@@ -84,7 +84,7 @@ def _channels(ctx: Context, args: Args, kind: bytes) -> Reply:
 
 
 @command(
-    "pubsub|channels [pattern:pattern]", "pubsub loading stale", since="2.8.0", level=2, complexity=_OF_CHANNELS,
+    "pubsub|channels [pattern:pattern]", "pubsub loading stale", since="2.8.0", complexity=_OF_CHANNELS,
     access="readonly",
 )  # fmt: skip
 def channels(ctx: Context, args: Args) -> Reply:
@@ -92,7 +92,7 @@ def channels(ctx: Context, args: Args) -> Reply:
     return _channels(ctx, args, CHANNEL)
 
 
-@command("pubsub|numpat", "pubsub loading stale", since="2.8.0", level=2, access="readonly")
+@command("pubsub|numpat", "pubsub loading stale", since="2.8.0", access="readonly")
 def numpat(ctx: Context, _args: Args) -> Reply:
     """Counts patterns that have subscribers."""
     return len(ctx.tables.of(Subscriptions).patterns)
@@ -104,7 +104,7 @@ def _counts(ctx: Context, args: Args, kind: bytes) -> Reply:
 
 
 @command(
-    "pubsub|numsub [channel+]", "pubsub loading stale", since="2.8.0", level=2, complexity=_OF_CHANNELS,
+    "pubsub|numsub [channel+]", "pubsub loading stale", since="2.8.0", complexity=_OF_CHANNELS,
     access="readonly",
 )  # fmt: skip
 def numsub(ctx: Context, args: Args) -> Reply:
@@ -113,7 +113,7 @@ def numsub(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "pubsub|shardchannels [pattern:pattern]", "pubsub loading stale", since="7.0.0", level=2, complexity=_OF_CHANNELS,
+    "pubsub|shardchannels [pattern:pattern]", "pubsub loading stale", since="7.0.0", complexity=_OF_CHANNELS,
     access="readonly",
 )  # fmt: skip
 def shard_channels(ctx: Context, args: Args) -> Reply:
@@ -122,7 +122,7 @@ def shard_channels(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "pubsub|shardnumsub [shardchannel+]", "pubsub loading stale", since="7.0.0", level=2, complexity=_OF_CHANNELS,
+    "pubsub|shardnumsub [shardchannel+]", "pubsub loading stale", since="7.0.0", complexity=_OF_CHANNELS,
     access="readonly",
 )  # fmt: skip
 def shard_numsub(ctx: Context, args: Args) -> Reply:
@@ -130,14 +130,14 @@ def shard_numsub(ctx: Context, args: Args) -> Reply:
     return _counts(ctx, args, SHARD)
 
 
-@command.internal(HEAR, -3, "write", level=2, changes=no_keys)
+@command.internal(HEAR, -3, "write", changes=no_keys)
 def apply_report(ctx: Context, args: Args) -> Reply:
     """Take over how many clients of a node subscribe to some names now."""
     ctx.tables.of(Subscriptions).apply_report(args[1], int(args[2]), args[3::2], list(map(int, args[4::2])))
     return OK
 
 
-@command.internal(HEAR_NOT, -2, "write", level=2, changes=no_keys)
+@command.internal(HEAR_NOT, -2, "write", changes=no_keys)
 def hear_not(ctx: Context, args: Args) -> Reply:
     """Forget the clients of nodes that are gone."""
     for life in args[1:]:

@@ -49,8 +49,6 @@ class Front:
         """Set what takes the groups of scripts, and the specs of SCRIPT_NAMES."""
     def set_parts(self, parts: FrontParts, first_shares: bytes) -> None:
         """Set what sizes the parts of pipelines, and the shares of a first part."""
-    def enable(self, *, specs: bool, transactions: bool, all_databases: bool) -> None:
-        """Set whether the fast path takes the spec table and scripts, transactions, and databases other than 0."""
     def check_invariants(self) -> None:
         """Assert that the state of each client is legal, and that no poll has left commands behind."""
     def add(self, connected: socket.socket, session: Connection) -> asyncio.Transport:

@@ -35,9 +35,6 @@ class ValueType(NamedTuple):
     """Rebuilds a value from the result of ``frozen``."""
 
 
-COLLECTIONS_LEVEL: Final = 2
-"""The feature level that introduced collections, and so the level of every command that creates one."""
-
 STRING_PIECE_CODE: Final = 9
 """From feature level 4 on, a ``PagedString`` is written in pieces with this code, as if it were a list of strings."""
 

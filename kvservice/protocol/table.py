@@ -225,7 +225,8 @@ class CommandSpec:
     counts_as: CommandSpec | None = None
     """For an internal command: the public command under which the statistics count it."""
     level: int = OLDEST_LEVEL
-    """The feature level that the cluster must have reached, because older members cannot apply the command."""
+    """The feature level that the cluster must have reached, because older members cannot apply the command.
+    Released commands of the data plane have OLDEST_SERVING_LEVEL."""
     access: str = ""
     """``write`` or ``readonly`` if it uses replicated state other than keys, for which Redis sets no flag."""
     is_script: bool = False

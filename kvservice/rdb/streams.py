@@ -35,6 +35,7 @@ from kvservice.rdb.strings import (
     length_at,
     string_at,
 )
+from kvservice.state_machine.behaviour_levels import RDB_STREAMS_ARE_READ_AS_IN_REDIS
 from kvservice.structures.entries import body_of
 from kvservice.structures.id_map import IdMap
 from kvservice.structures.idempotence import DURATION_S, DURATIONS_S, IDS_MAX, SIZES, Idempotence
@@ -50,7 +51,6 @@ from kvservice.structures.streams import (
     parts_of_id,
     texts_in,
 )
-from replication.feature_level import LEVEL_3
 
 STREAM_5, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8 = 15, 19, 21, 26, 27
 TYPES: Final = frozenset({STREAM_5, STREAM_7_0, STREAM_7_2, STREAM_8_6, STREAM_8_8})
@@ -180,7 +180,7 @@ class _Reader:
 
     def __init__(self, body: bytes, level: int) -> None:
         self.rdb_type = byte_at(body, 0)
-        self.is_strict = level < LEVEL_3
+        self.is_strict = level < RDB_STREAMS_ARE_READ_AS_IN_REDIS
         """Whether to refuse what the releases before that level refused."""
         self._body = body
         self._at = 1

@@ -23,7 +23,7 @@ from typing import Any, Final, TypeAlias
 from kvservice.commands.scripting.shebang import body_of, library_name
 from kvservice.errors import RedanError, RequestError, ScriptStopped
 from kvservice.observability.allocator import give_back
-from kvservice.protocol.redis_version import redis_version
+from kvservice.protocol.redis_version import REDIS_VERSION
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.scripting.bytecode import TooManyParameters, without_tail_calls
 from kvservice.scripting.host import Host
@@ -31,7 +31,6 @@ from kvservice.scripting.task import Task
 from kvservice.scripting.values import Call, error_reply_of
 from kvservice.state_machine.tables.functions import FunctionDetails, Library
 from kvservice.state_machine.tables.scripts import script_digest
-from replication.feature_level import NEWEST_LEVEL
 
 Log: TypeAlias = Callable[[int, bytes], None]
 """Takes a message of ``redis.log``: a level from 0 (debug) to 3 (warning), and a text."""
@@ -65,10 +64,9 @@ class Engine:
             log(int(words[0]), words[1])
 
         def open_host() -> Host:
-            return Host(_sources() | {b"version": self._version.encode()}, services, memory_bytes_max)
+            return Host(_sources() | {b"version": REDIS_VERSION.encode()}, services, memory_bytes_max)
 
         services: dict[bytes, Call] = {b"log": write_log, b"digest": _digest, b"adjust": _adjust, b"clock": _clock}
-        self._version = redis_version(NEWEST_LEVEL)
         self._new_host = open_host
         self._garbage_bytes_max = self._kept_bytes_max = min(_KEPT_BYTES_MAX, memory_bytes_max // 2)
         self._variables_bytes_max = memory_bytes_max // 2
@@ -94,12 +92,6 @@ class Engine:
     def used_bytes(self) -> int:
         """The memory of the Lua state, including garbage; 0 between a state that was freed and the next script."""
         return 0 if self._host is None else self._host.used_bytes
-
-    def set_level(self, level: int) -> None:
-        """Let ``redis.REDIS_VERSION`` follow the cluster's feature level. Call it between scripts."""
-        if (version := redis_version(level)) != self._version:
-            self._version = version
-            self._close_host(may_pause=False)
 
     def run(self, task: Task, call: Call) -> Reply:
         """Run a script or a function. Hot path. ``call`` runs its commands, and returns errors as replies."""

@@ -72,7 +72,7 @@ from kvservice.state_machine.spec_table cimport (
     write_digits,
 )
 from kvservice.keyspace.pausing import pause
-from replication.feature_level import LEVEL_3
+from kvservice.state_machine.behaviour_levels import BLOCKED_CLIENTS_HAVE_ONE_ORDER
 
 cdef enum:
     RECENT_USES = 4096  # as in keyspace/access

@@ -35,7 +35,7 @@ cdef class Replayer:
         machine = self._machine
         # Of older entries, only the leading SETs of database 0 run here, so that they replay as released. There, SET's
         # function marks its key as ready for blocked clients, and a command may leave another database selected.
-        cdef bint is_corrected = machine.tables.level >= LEVEL_3
+        cdef bint is_corrected = machine.tables.level >= BLOCKED_CLIENTS_HAVE_ONE_ORDER
         self._owned = self._calls.usable_slots()
         self._calls.until_ns = machine.slice_until_ns
         budget = machine.replies

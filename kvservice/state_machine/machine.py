@@ -25,6 +25,7 @@ from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import groups_of, logged_database
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, are_alike, leaf
+from kvservice.state_machine.behaviour_levels import DEFECT_SAYS_PARTLY_APPLIED, MISSING_DATABASE_STOPS_NODE
 from kvservice.state_machine.call_modes import DRAFT, NESTED, SLICED, TOP_LEVEL, WALK, Meter, Mode, Specs, Timing
 from kvservice.state_machine.context import Context, RandomSource
 from kvservice.state_machine.defects import InternalError, PartlyApplied
@@ -44,7 +45,7 @@ from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
-from replication.feature_level import LEVEL_3, LEVEL_4, OLDEST_LEVEL
+from replication.feature_level import OLDEST_LEVEL
 from replication.wiring import unconnected
 
 UNCHECKED: Final = (Mode.NODE, Mode.DELEGATED)
@@ -404,7 +405,7 @@ class Machine:
                 raise error
             finally:
                 del error  # it would form a cycle with its traceback, which holds the command's arguments
-        if isinstance(error, TooFewDatabases) and spec.is_write and self.tables.level >= LEVEL_3:
+        if isinstance(error, TooFewDatabases) and spec.is_write and self.tables.level >= MISSING_DATABASE_STOPS_NODE:
             # Members with more databases apply the write, so this node must not continue without it. Released
             # versions do continue, and their logs may hold a transaction whose database no member has.
             raise error
@@ -426,7 +427,7 @@ class Machine:
                 cause = PartlyApplied(f"{cause.text}; the command may have been applied")
             elif spec.is_write and mode is not DRAFT:
                 self.context.write_defect_ms = self.clock.stamp_ms
-                if self.tables.level >= LEVEL_4:
+                if self.tables.level >= DEFECT_SAYS_PARTLY_APPLIED:
                     cause = PartlyApplied(f"{cause.text}; the write may be partly applied")
         if mode is Mode.NODE:
             # Counted at once: ``failures`` may belong to an entry that is half applied.

@@ -13,11 +13,11 @@ from collections.abc import MutableSequence
 from typing import Any
 
 from kvservice.protocol.table import CommandTable
+from kvservice.state_machine.behaviour_levels import BLOCKED_CLIENTS_HAVE_ONE_ORDER
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import StateDigests
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import LEVEL_3
 
 
 class ReadyKeys:
@@ -37,7 +37,7 @@ class ReadyKeys:
         """Whether the running command is that of a blocked client."""
         self.waits = context.tables.of(BlockedClientTable)
         self.waits.on_use = self._attach_to_databases
-        self.waits.is_order_shared = lambda: context.tables.level >= LEVEL_3
+        self.waits.is_order_shared = lambda: context.tables.level >= BLOCKED_CLIENTS_HAVE_ONE_ORDER
 
     def _attach_to_databases(self) -> None:
         waits = self.waits if len(self.waits) else None

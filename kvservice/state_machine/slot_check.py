@@ -15,10 +15,11 @@ from typing import Final
 from kvservice.errors import CrossSlot, Moved, NotWithShards, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT, slot_of
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.state_machine.behaviour_levels import SORT_SKIPS_DESTINATION
 from kvservice.state_machine.released_keys import keys_at_level_3
 from kvservice.state_machine.shard_plan import HOME_SLOT
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import LEVEL_4, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 
 HOME_KEY: Final = b"{home}"
 OF_ALL_KEYS: Final = frozenset({"dbsize", "flushall", "flushdb", "keys", "randomkey", "scan"})
@@ -28,7 +29,7 @@ OF_ALL_KEYS: Final = frozenset({"dbsize", "flushall", "flushdb", "keys", "random
 def slot_of_command(spec: CommandSpec, args: Args, level: int = NEWEST_LEVEL) -> int:
     """Return the slot of a command with a valid arity, or NO_SLOT. Raise CrossSlot or NotWithShards. Hot path."""
     try:
-        is_as_released = level < LEVEL_4 and spec.slot_keys is not None
+        is_as_released = level < SORT_SKIPS_DESTINATION and spec.slot_keys is not None
         keys = keys_at_level_3(spec.slot_keys_of, args) if is_as_released else spec.slot_keys_of(args)
     except NotWithShards:
         raise

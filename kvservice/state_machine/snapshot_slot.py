@@ -19,10 +19,10 @@ from kvservice.keyspace.expiry_times import ExpiryTimes
 from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
 from kvservice.keyspace.value_types import STRING_PIECE_CODE, type_of
 from kvservice.keyspace.values import Value, cost_of
+from kvservice.state_machine.behaviour_levels import LONG_STRINGS_ARE_PAGED
 from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
 from kvservice.structures.paging import pages_of
 from kvservice.structures.untracked import untracked
-from replication.feature_level import LEVEL_4
 
 CHUNK_BYTES: Final = 256 * 1024
 """A chunk is closed when it has this size: a piece that a thread compresses in about a millisecond."""
@@ -123,7 +123,7 @@ class SnapshotSlot:
 
 def has_pieces(value: Value, level: int) -> bool:
     """Return whether a value can be written in pieces at a feature level."""
-    return type(value) in COLLECTIONS or (type(value) is PagedString and level >= LEVEL_4)
+    return type(value) in COLLECTIONS or (type(value) is PagedString and level >= LONG_STRINGS_ARE_PAGED)
 
 
 class PieceReader:

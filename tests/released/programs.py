@@ -47,7 +47,7 @@ TODAY: Final = Program(ROOT, {"PYTHONPATH": os.environ.get("PYTHONPATH"), "REDAN
 
 
 def released_program(commit: str) -> Program:
-    """Return the program of a released commit, such as "b11048f"."""
+    """Return the program of a released commit."""
     return Program(*code_and_environment(commit), LEVELS[commit])
 
 

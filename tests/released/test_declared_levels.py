@@ -24,7 +24,7 @@ from kvservice.state_machine.tables.registry import TABLE_FORMATS
 from replication.feature_level import NEWEST_LEVEL
 print(NEWEST_LEVEL)
 for spec in (*TABLE.with_subcommands(), *TABLE.internal_specs):
-    print(spec.name, spec.level)
+    print(spec.name)
 for table in TABLE_FORMATS.values():
     print("table", table.code, table.level)
 """
@@ -39,7 +39,12 @@ def levels_of_today() -> dict[str, int]:
 def wrong_claims(levels: dict[str, int], commit: str) -> set[str]:
     """Return how the commands and tables that claim a level of a commit differ from those that it has."""
     released_level, *released = printed_by(commit, DECLARED, None)
-    claimed = {f"{name} {level}" for name, level in levels.items() if level <= int(released_level)}
+    # A released command need not say with which level it came, but a table does: that decides a snapshot's format.
+    claimed = {
+        f"{name} {level}" if name.startswith("table ") else name
+        for name, level in levels.items()
+        if level <= int(released_level)
+    }
     # The command that raises the level must run below that level.
     return {line for line in claimed ^ set(released) if not line.startswith(RAISE.decode().lower())}
 
@@ -67,7 +72,7 @@ def test_new_commands_and_tables_require_feature_level_above_that_of_last_releas
 
 def test_new_command_is_rejected_with_the_released_level_and_accepted_with_the_next():
     level = LEVELS[LATEST]
-    assert wrong_claims(levels_of_today() | {"early": level, "later": level + 1}, LATEST) == {f"early {level}"}
+    assert wrong_claims(levels_of_today() | {"early": level, "later": level + 1}, LATEST) == {"early"}
 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="git is not installed")

@@ -323,7 +323,7 @@ def test_two_voters_with_different_data_need_manual_repair_which_also_repairs_le
 
 
 @pytest.mark.nightly
-def test_upgraded_cluster_with_diverged_majority_is_repaired_from_correct_minority(tmp_path):
+def test_diverged_majority_in_old_directories_does_not_overwrite_the_correct_minority(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3)
     for node in cluster.nodes.values():
         released_program("b11048f").is_run_by(node)
@@ -342,20 +342,13 @@ def test_upgraded_cluster_with_diverged_majority_is_repaired_from_correct_minori
             right.client().incr("count")
         cluster.until(lambda: right.client().incr("count") and right.has_said("state_diverged"), "the old alarm")
 
-        def upgrade(node):
-            assert node.stop() == 0
+        assert [node.stop() for node in (*wrong, right)] == [0, 0, 0]
+        for node in (*wrong, right):
             TODAY.is_run_by(node)
             node.launch()
-            cluster.until(lambda: node.has_said("node_ready") or node.has_said("serving_stopped"), "its start")
-            node.read_addresses()
-
-        upgrade(right)
         until_contained(cluster, right)
-        alarm_of(cluster, right, "not every member runs a version that repairs")
-        with pytest.raises(RuntimeError, match="was not repaired: it runs a version without repairs"):
-            cluster.ctl("repair", "--trust", right.name, at=right)
-        for node in wrong:
-            upgrade(node)
+        for node in (*wrong, right):
+            node.read_addresses()
         alarm_of(cluster, right, "it may have answered writes")
         code, shown = ctl("diff", "-o", "json", "--endpoint", right.grpc_endpoint)
         [key] = json.loads(shown)["keys"]

@@ -7,7 +7,6 @@ Reference: the Redis command pages of SET, GETEX and SETBIT.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from kvservice.commands.base import long_double
@@ -16,7 +15,6 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX, STRING_BYTES_MAX, compact
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
-from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 NOT_AN_INTEGER: Final = "value is not an integer or out of range"
 NOT_POSITIVE: Final = "value is out of range, must be positive"
@@ -30,9 +28,8 @@ RELATIVE: Final = (b"EX", b"PX")
 
 COMPARISONS: Final = frozenset({b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"})
 MSETEX_WORDS: Final = frozenset({b"NX", b"XX", b"KEEPTTL", *UNIT_MS})
-RELEASED_SET_WORDS: Final = MSETEX_WORDS | {b"GET"}
-"""The options of SET below feature level 3."""
-SET_WORDS: Final = RELEASED_SET_WORDS | COMPARISONS
+PLAIN_SET_WORDS: Final = MSETEX_WORDS | {b"GET"}
+SET_WORDS: Final = PLAIN_SET_WORDS | COMPARISONS
 GETEX_WORDS: Final = frozenset({b"PERSIST", *UNIT_MS})
 
 
@@ -50,19 +47,6 @@ def at_least(lowest: int, text: bytes, refusal: str) -> int:
     if number < lowest:
         raise RequestError(refusal)
     return number
-
-
-def level_of_words(words: str, start: int, stop: int | None = None) -> Callable[[Args], int]:
-    """Return the ``find_level`` of a command whose options ``words``, in ``args[start:stop]``, are new in level 3.
-
-    No key or value may stand in that range: a call that works on an older release must not be refused.
-    """
-    new_words = frozenset(words.encode().split())
-
-    def find_level(args: Args) -> int:
-        return OLDEST_LEVEL if new_words.isdisjoint(map(bytes.upper, args[start:stop])) else LEVEL_3
-
-    return find_level
 
 
 def bit_offset(text: bytes, bits_per_step: int = 0) -> int:

@@ -2,7 +2,7 @@
 
     command = CommandGroup("hash")
 
-    @command("hsetnx key:0 field value", "write denyoom fast", keys="RW insert", since="2.0.0", level=2)
+    @command("hsetnx key:0 field value", "write denyoom fast", keys="RW insert", since="2.0.0")
     def hsetnx(ctx: Context, args: Args) -> Reply:
 
 The first string is the name and the syntax (protocol/syntax), the second the flags of COMMAND INFO. The first line of
@@ -10,7 +10,7 @@ the docstring is the summary of COMMAND DOCS. The arity and the key positions fo
 from the group and the flags. ``Options`` lists the rest.
 
 Guarantees: the decorated function stays as it is. Importing a module fails if a command has keys and does not say how
-it accesses them, or is of the data plane and names no feature level.
+it accesses them.
 Leaves to the caller: naming the group ``command``, and listing a new module in node/commands/registry.
 Reference: Redis "Command key specifications", "Command tips" and ACL categories; `addExtendedReplyHelp`.
 """
@@ -47,7 +47,7 @@ from kvservice.protocol.table import (
     Walk,
     flags,
 )
-from replication.feature_level import OLDEST_LEVEL
+from replication.feature_level import OLDEST_LEVEL, OLDEST_SERVING_LEVEL
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 SpecMaker = Callable[[CommandTable], Iterable[CommandSpec]]
@@ -234,8 +234,9 @@ class CommandGroup:
 
     def _fields(self, name: str, options: Any) -> dict[str, Any]:
         fields: dict[str, Any] = {**self._defaults, **options}
-        # A default would let a new command into the log while an older member still cannot apply it.
-        assert "level" in fields or fields["plane"] is Plane.SERVER, f"{name}: level= is missing"
+        if fields["plane"] is not Plane.SERVER:
+            # A new command names the newest level instead; tests/released/test_declared_levels.py checks that.
+            fields.setdefault("level", OLDEST_SERVING_LEVEL)
         return fields
 
 

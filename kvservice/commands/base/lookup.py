@@ -12,8 +12,8 @@ from kvservice.errors import WrongType
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.paged_string import PAGED_FROM, PagedString, RawString, raw_string
 from kvservice.keyspace.values import STRING_TYPES, StringValue, Value, cost_of, text_of
+from kvservice.state_machine.behaviour_levels import UNCHANGED_BITS_KEEP_WATCHES
 from kvservice.state_machine.context import Context
-from replication.feature_level import LEVEL_3
 
 BYTES_PER_ELEMENT: Final = 2048
 """Reading this much of a string takes about as long as processing one element of a collection."""
@@ -106,7 +106,7 @@ def writable_bits(ctx: Context, key: bytes, value: StringValue | None, bytes_min
     No change is counted. A caller that changes a bit calls ``count_changes`` and ``signal_modified``.
     """
     db = ctx.db
-    if value is None or bytes_min > len(raw_of(value)) or ctx.tables.level < LEVEL_3:
+    if value is None or bytes_min > len(raw_of(value)) or ctx.tables.level < UNCHANGED_BITS_KEEP_WATCHES:
         return writable(db, key, value, bytes_min, changes=0)
     if db.notifications is not None:
         db.notifications.changing(db, key)

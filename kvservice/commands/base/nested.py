@@ -183,7 +183,7 @@ def transaction_fields(
     inside = Inside(table, cut, other_keys)
     return {
         "find_keys": inside.keys_of, "check_growth": inside.check_growth, "find_level": inside.level_of, "inside": cut,
-        "slot_keys": inside.slot_keys_of, "level": 2, "counts_as": table.by_name[b"EXEC"],
+        "slot_keys": inside.slot_keys_of, "counts_as": table.by_name[b"EXEC"],
         "shown_as": lambda args: [[b"MULTI"], *cut(args), [b"EXEC"]],
     }  # fmt: skip
 

@@ -28,7 +28,6 @@ from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.table import Args, SizeOf
 from kvservice.state_machine.context import Context
 from kvservice.structures import Document
-from replication.feature_level import LEVEL_6
 
 ROOTS: Final = (b"$", b".")
 NO_KEY: Final = "could not perform this operation on a key that doesn't exist"
@@ -192,7 +191,7 @@ def _refuse_write(*_arguments: object) -> None:
     raise RequestError(spelling.SpellingError.default_text)
 
 
-_COMMON: Final[Options] = {"since": "8.0.0", "level": LEVEL_6, "complexity": OF_VALUE}
+_COMMON: Final[Options] = {"since": "8.0.0", "complexity": OF_VALUE}
 READ: Final[Options] = {**_COMMON, "keys": "RO access", "sliced": True}
 WRITE: Final[Options] = {**_COMMON, "keys": "RW access update", "keeps_values": True}
 if spelling.DIFFERS:

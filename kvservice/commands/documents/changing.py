@@ -39,7 +39,6 @@ from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import ByProtocol, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
-from replication.feature_level import LEVEL_6
 
 command = CommandGroup("json")
 
@@ -94,7 +93,7 @@ def json_nummultby(ctx: Context, args: Args) -> Reply:
 
 command.refuse(
     "json.numpowby key:0 path value:double", "write", "nodes could round a power differently; use JSON.NUMMULTBY",
-    keys="RW access update", since="8.0.0", level=LEVEL_6,
+    keys="RW access update", since="8.0.0",
 )  # fmt: skip
 
 

@@ -37,7 +37,6 @@ from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
 from kvservice.keyspace.pausing import paced
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
@@ -50,9 +49,15 @@ from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.strings import LZF, BadPayload, byte_at, encoded_in_pieces, encoded_string, length_at, string_at
 from kvservice.rdb.values import ARRAY, MODULE, READERS, STRING
 from kvservice.rdb.versions import NEWER_TYPES, REDIS_7_2, REDIS_8_8, VALKEY_9, own_type, unknown_in, version_for
+from kvservice.state_machine.behaviour_levels import (
+    DOCUMENTS_ARE_READ,
+    LONG_STRINGS_ARE_PAGED,
+    RDB_OF_REDIS_8_IS_READ,
+    RESTORE_TAKES_COLLECTIONS,
+)
 from kvservice.state_machine.context import Context
 from kvservice.structures import Collection, Document
-from replication.feature_level import LEVEL_3, LEVEL_4, LEVEL_6, LEVEL_8, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import LEVEL_8, NEWEST_LEVEL, OLDEST_LEVEL
 
 WHOLE_STRING_BYTES_MAX: Final = 32 * 1024 * 1024
 """A longer string is dumped and restored in pieces. What RESTORE does depends on this, so it must not change."""
@@ -134,7 +139,7 @@ def version_of(payload: bytes) -> int:
 def _level_of_version(version: int) -> int:
     if version <= REDIS_7_2:
         return OLDEST_LEVEL
-    return LEVEL_3 if version <= REDIS_8_8 or version == VALKEY_9 else LEVEL_8
+    return RDB_OF_REDIS_8_IS_READ if version <= REDIS_8_8 or version == VALKEY_9 else LEVEL_8
 
 
 def _is_intact(payload: bytes) -> bool:
@@ -156,10 +161,10 @@ def restored(payload: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) 
         rdb_type = own_type(byte_at(body, 0), version)
         if rdb_type == STRING:
             text = string_at(body, 1)[0]
-            if level < LEVEL_4 or len(text) <= WHOLE_STRING_BYTES_MAX:
+            if level < LONG_STRINGS_ARE_PAGED or len(text) <= WHOLE_STRING_BYTES_MAX:
                 return compact(text)
             return PagedString.of(text[at : at + PIECE_BYTES] for at in paced(range(0, len(text), PIECE_BYTES)))
-        if level >= LEVEL_6 and is_document(body):
+        if level >= DOCUMENTS_ARE_READ and is_document(body):
             return read_document(body)
         if rdb_type in LACKING_TYPES and version > REDIS_7_2:
             raise RequestError(f"{BAD_FORMAT}: {LACKING_TYPES[rdb_type]}")
@@ -224,7 +229,7 @@ def begin_dump(ctx: Context, args: Args) -> LongRead | None:
 
 
 @command(
-    "dump key:0", "readonly", keys="RO access", since="2.6.0", level=1, complexity=OF_VALUE,
+    "dump key:0", "readonly", keys="RO access", since="2.6.0", complexity=OF_VALUE,
     tips="nondeterministic_output", begin=begin_dump, begins_from=2,
     reads_node_state=True,  # a member of 0.6.0 may not compress
 )  # fmt: skip
@@ -250,9 +255,9 @@ def level_of(args: Args) -> int:
     # The end of a damaged payload nearly always looks like a later version.
     if level == LEVEL_8 and _is_intact(args[3]):
         return LEVEL_8
-    if level == LEVEL_3 or (kind and kind[0] in NEWER_TYPES):
-        return LEVEL_3
-    return COLLECTIONS_LEVEL if kind and (kind[0] in READERS or kind[0] in STREAMS) else OLDEST_LEVEL
+    if level == RDB_OF_REDIS_8_IS_READ or (kind and kind[0] in NEWER_TYPES):
+        return RDB_OF_REDIS_8_IS_READ
+    return RESTORE_TAKES_COLLECTIONS if kind and (kind[0] in READERS or kind[0] in STREAMS) else OLDEST_LEVEL
 
 
 class RestoreOptions:
@@ -290,7 +295,7 @@ class RestoreOptions:
 
 @command(
     "restore key:0 ttl:integer serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME=seconds:integer@5.0.0] "
-    "[FREQ=frequency:integer@5.0.0]", "write denyoom", keys="OW update", since="2.6.0", level=1,
+    "[FREQ=frequency:integer@5.0.0]", "write denyoom", keys="OW update", since="2.6.0",
     categories="keyspace dangerous", complexity=OF_VALUE, check_growth=check_restored, find_level=level_of,
     sizes_after=adding(_bytes_restored, key_at=1), touches_keys=False,
 )  # fmt: skip

@@ -85,28 +85,28 @@ def _allowed(conditions: frozenset[bytes], current_ms: int | None, expiry_ms: in
 # Compiled code runs the common cases (commands/fast_cases).
 command.add(
     expirer("expire", 1000, True), "expire key:0 seconds:integer [condition<NX | XX | GT | LT>@7.0.0]", "write fast",
-    keys="RW update", since="1.0.0", level=1, keeps_values=True, summary="Sets the TTL of a key in seconds.",
+    keys="RW update", since="1.0.0", keeps_values=True, summary="Sets the TTL of a key in seconds.",
 )  # fmt: skip
 # Compiled code runs the common cases (commands/fast_cases).
 command.add(
     expirer("pexpire", 1, True), "pexpire key:0 milliseconds:integer [condition<NX | XX | GT | LT>@7.0.0]",
-    "write fast", keys="RW update", since="2.6.0", level=1,
+    "write fast", keys="RW update", since="2.6.0",
     keeps_values=True, summary="Sets the TTL of a key in milliseconds.",
 )  # fmt: skip
 command.add(
     expirer("expireat", 1000, False), "expireat key:0 unix-time-seconds:unix-time [condition<NX | XX | GT | LT>@7.0.0]",
-    "write fast", keys="RW update", since="1.2.0", level=1,
+    "write fast", keys="RW update", since="1.2.0",
     keeps_values=True, summary="Makes a key expire at a Unix time in seconds.",
 )  # fmt: skip
 command.add(
     expirer("pexpireat", 1, False),
     "pexpireat key:0 unix-time-milliseconds:unix-time [condition<NX | XX | GT | LT>@7.0.0]", "write fast",
-    keys="RW update", since="2.6.0", level=1, keeps_values=True,
+    keys="RW update", since="2.6.0", keeps_values=True,
     summary="Makes a key expire at a Unix time in milliseconds.",
 )  # fmt: skip
 
 
-@command("persist key:0", "write fast", keys="RW update", since="2.2.0", level=1, keeps_values=True)
+@command("persist key:0", "write fast", keys="RW update", since="2.2.0", keeps_values=True)
 def persist(ctx: Context, args: Args) -> Reply:
     """Removes the expiry time of a key."""
     if not ctx.db.persist(args[1]):
@@ -137,7 +137,7 @@ def _seconds(time_ms: int) -> int:
 
 
 command.add(
-    expiry_reader(_seconds, True), "ttl key:0", "readonly fast", keys="RO access", since="1.0.0", level=1,
+    expiry_reader(_seconds, True), "ttl key:0", "readonly fast", keys="RO access", since="1.0.0",
     tips="nondeterministic_output", touches_keys=False, shows_time=True, summary="Returns the TTL of a key in seconds.",
 )  # fmt: skip
 
@@ -147,15 +147,15 @@ def _milliseconds(time_ms: int) -> int:
 
 
 command.add(
-    expiry_reader(_milliseconds, True), "pttl key:0", "readonly fast", keys="RO access", since="2.6.0", level=1,
+    expiry_reader(_milliseconds, True), "pttl key:0", "readonly fast", keys="RO access", since="2.6.0",
     tips="nondeterministic_output", touches_keys=False, shows_time=True,
     summary="Returns the TTL of a key in milliseconds.",
 )  # fmt: skip
 command.add(
-    expiry_reader(_seconds, False), "expiretime key:0", "readonly fast", keys="RO access", since="7.0.0", level=1,
+    expiry_reader(_seconds, False), "expiretime key:0", "readonly fast", keys="RO access", since="7.0.0",
     touches_keys=False, summary="Returns when a key expires, as a Unix time in seconds.",
 )  # fmt: skip
 command.add(
     expiry_reader(_milliseconds, False), "pexpiretime key:0", "readonly fast", keys="RO access", since="7.0.0",
-    level=1, touches_keys=False, summary="Returns when a key expires, as a Unix time in milliseconds.",
+    touches_keys=False, summary="Returns when a key expires, as a Unix time in milliseconds.",
 )  # fmt: skip

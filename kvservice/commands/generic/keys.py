@@ -47,7 +47,7 @@ command = CommandGroup("generic")
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "del key:0+", "write", keys="RM delete", since="1.0.0", level=1, keeps_values=True, complexity=OF_KEYS,
+    "del key:0+", "write", keys="RM delete", since="1.0.0", keeps_values=True, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_sum",
 )  # fmt: skip
 def delete(ctx: Context, args: Args) -> Reply:
@@ -62,7 +62,7 @@ def delete(ctx: Context, args: Args) -> Reply:
 
 # Compiled code runs the common cases (commands/fast_cases).
 command.add(
-    delete, "unlink key:0+", "write fast", keys="RM delete", since="4.0.0", level=1,
+    delete, "unlink key:0+", "write fast", keys="RM delete", since="4.0.0",
     keeps_values=True, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_sum", summary="Removes keys, just as DEL does.",
 )  # fmt: skip
@@ -88,7 +88,7 @@ def _delete_and_notify(ctx: Context, keys: Args, on_event: Callable[[bytes, byte
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "exists key:0+", "readonly fast", keys="RO", since="1.0.0", level=1, complexity=OF_KEYS,
+    "exists key:0+", "readonly fast", keys="RO", since="1.0.0", complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_sum", begin=ManyKeys, begins_from=MANY_ARGUMENTS,
     touches_keys=False,
 )  # fmt: skip
@@ -107,7 +107,7 @@ def exists(ctx: Context, args: Args) -> Reply:
     return found
 
 
-@command("type key:0", "readonly fast", keys="RO", since="1.0.0", level=1, touches_keys=False)
+@command("type key:0", "readonly fast", keys="RO", since="1.0.0", touches_keys=False)
 def type_(ctx: Context, args: Args) -> Reply:
     """Returns the type of the value at a key."""
     value = ctx.db.get(args[1])
@@ -119,7 +119,7 @@ def type_(ctx: Context, args: Args) -> Reply:
 
 
 command.add(
-    exists, "touch key:0+", "readonly fast", keys="RO", since="3.2.1", level=1, complexity=OF_KEYS,
+    exists, "touch key:0+", "readonly fast", keys="RO", since="3.2.1", complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_sum", begin=ManyKeys, begins_from=MANY_ARGUMENTS,
     summary="Updates the last access time of keys, and counts those that exist.",
 )  # fmt: skip
@@ -129,7 +129,6 @@ command.add(
     "randomkey",
     "readonly",
     since="1.0.0",
-    level=1,
     reads_node_state=True,
     tips="request_policy:all_shards nondeterministic_output",
 )
@@ -144,7 +143,7 @@ def random_key(ctx: Context, _args: Args) -> Reply:
 
 
 @command(
-    "rename key:0 newkey:1", "write", keys="RW access delete, OW update", since="1.0.0", level=1, quick=True,
+    "rename key:0 newkey:1", "write", keys="RW access delete, OW update", since="1.0.0", quick=True,
     sizes_after=renaming,
 )  # fmt: skip
 def rename(ctx: Context, args: Args) -> Reply:
@@ -157,7 +156,7 @@ def rename(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "renamenx key:0 newkey:1", "write fast", keys="RW access delete, OW insert", since="1.0.0", level=1,
+    "renamenx key:0 newkey:1", "write fast", keys="RW access delete, OW insert", since="1.0.0",
     sizes_after=renaming,
 )  # fmt: skip
 def rename_if_absent(ctx: Context, args: Args) -> Reply:
@@ -186,7 +185,7 @@ def _notify_in(ctx: Context, db: Database, name: bytes, key: bytes) -> None:
 
 @command(
     "copy source:0 destination:1 [DB=destination-db:integer] [REPLACE]", "write denyoom", keys="RO access, OW update",
-    since="6.2.0", level=1, crosses_databases=True, complexity=OF_VALUE, copies_to=1,
+    since="6.2.0", crosses_databases=True, complexity=OF_VALUE, copies_to=1,
 )  # fmt: skip
 def copy(ctx: Context, args: Args) -> Reply:
     """Copies a key."""
@@ -207,7 +206,7 @@ def copy(ctx: Context, args: Args) -> Reply:
     return 1
 
 
-@command("move key:0 db:integer", "write fast", keys="RW access update", since="1.0.0", level=1, crosses_databases=True)
+@command("move key:0 db:integer", "write fast", keys="RW access update", since="1.0.0", crosses_databases=True)
 def move(ctx: Context, args: Args) -> Reply:
     """Moves a key to another database."""
     target = database_of(ctx, args[2])
@@ -300,7 +299,7 @@ def _database(ctx: Context, number: int) -> Database:
 
 
 @command(
-    "dbsize", "readonly fast", since="1.0.0", level=1, group="server", categories="keyspace",
+    "dbsize", "readonly fast", since="1.0.0", group="server", categories="keyspace",
     reads_node_state=True,
     tips="request_policy:all_shards response_policy:agg_sum",
 )  # fmt: skip
@@ -313,7 +312,7 @@ def db_size(ctx: Context, _args: Args) -> Reply:
 
 
 @command(
-    "flushdb [async<ASYNC@4.0.0 | SYNC@6.2.0>]", "write", since="1.0.0", level=1, group="server",
+    "flushdb [async<ASYNC@4.0.0 | SYNC@6.2.0>]", "write", since="1.0.0", group="server",
     categories="keyspace dangerous", tips="request_policy:all_shards response_policy:all_succeeded",
 )  # fmt: skip
 def flush_db(ctx: Context, args: Args) -> Reply:
@@ -325,7 +324,7 @@ def flush_db(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "flushall [async<ASYNC@4.0.0 | SYNC@6.2.0>]", "write", since="1.0.0", level=1, group="server",
+    "flushall [async<ASYNC@4.0.0 | SYNC@6.2.0>]", "write", since="1.0.0", group="server",
     categories="keyspace dangerous", tips="request_policy:all_shards response_policy:all_succeeded",
 )  # fmt: skip
 def flush_all(ctx: Context, args: Args) -> Reply:
@@ -353,7 +352,7 @@ def _refuse_swap(_args: Args) -> NoReturn:
 
 
 @command(
-    "swapdb index1:integer index2:integer", "write fast", since="4.0.0", level=1, group="server",
+    "swapdb index1:integer index2:integer", "write fast", since="4.0.0", group="server",
     categories="keyspace dangerous", slot_keys=_refuse_swap,
 )  # fmt: skip
 def swap_db(ctx: Context, args: Args) -> Reply:

@@ -44,7 +44,7 @@ command.container("object", "Commands that show the internals of a value.", HELP
 
 
 @command(
-    "object|encoding key:0", "readonly", keys="RO", since="2.2.3", level=1, tips="nondeterministic_output",
+    "object|encoding key:0", "readonly", keys="RO", since="2.2.3", tips="nondeterministic_output",
     touches_keys=False,
 )  # fmt: skip
 def encoding(ctx: Context, args: Args) -> Reply:
@@ -69,7 +69,7 @@ def references_of(value: Value) -> int:
 
 
 @command(
-    "object|freq key:0", "readonly", keys="RO", since="4.0.0", level=1, tips="nondeterministic_output",
+    "object|freq key:0", "readonly", keys="RO", since="4.0.0", tips="nondeterministic_output",
     touches_keys=False, reads_node_state=True,
 )  # fmt: skip
 def frequency(ctx: Context, args: Args) -> Reply:
@@ -83,7 +83,7 @@ def frequency(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "object|idletime key:0", "readonly", keys="RO", since="2.2.3", level=1, tips="nondeterministic_output",
+    "object|idletime key:0", "readonly", keys="RO", since="2.2.3", tips="nondeterministic_output",
     touches_keys=False, reads_node_state=True,
 )  # fmt: skip
 def idle_seconds(ctx: Context, args: Args) -> Reply:
@@ -100,7 +100,7 @@ def idle_seconds(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "object|refcount key:0", "readonly", keys="RO", since="2.2.3", level=1, tips="nondeterministic_output",
+    "object|refcount key:0", "readonly", keys="RO", since="2.2.3", tips="nondeterministic_output",
     touches_keys=False,
 )  # fmt: skip
 def reference_count(ctx: Context, args: Args) -> Reply:

@@ -131,7 +131,7 @@ def begin_keys(ctx: Context, args: Args) -> Walk | None:
 
 
 @command(
-    "keys pattern:pattern", "readonly", since="1.0.0", level=1, categories="keyspace dangerous",
+    "keys pattern:pattern", "readonly", since="1.0.0", categories="keyspace dangerous",
     complexity="O(N) where N is the number of keys in the database",
     tips="request_policy:all_shards nondeterministic_output_order", begin=begin_keys,
     reads_node_state=True,
@@ -163,7 +163,7 @@ def begin_scan(ctx: Context, args: Args) -> Walk | None:
 
 @command(
     "scan cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer] [TYPE=type@6.0.0]", "readonly", since="2.8.0",
-    level=1, complexity="O(N) where N is COUNT", tips="nondeterministic_output request_policy:special",
+    complexity="O(N) where N is COUNT", tips="nondeterministic_output request_policy:special",
     reads_node_state=True,
     begin=begin_scan,
 )  # fmt: skip
@@ -177,9 +177,7 @@ def _key_at_cursor(args: Args) -> Sequence[bytes]:
     return [key_in_slot(slot)] if slot < SLOTS else []
 
 
-@command.internal(
-    SCAN_OWNED, -2, "readonly", level=3, counts_as=b"SCAN", checked_as=CheckedAs("scan"), slot_keys=_key_at_cursor
-)
+@command.internal(SCAN_OWNED, -2, "readonly", counts_as=b"SCAN", checked_as=CheckedAs("scan"), slot_keys=_key_at_cursor)
 def scan_owned(ctx: Context, args: Args) -> Reply:
     """Like SCAN, but stop at the first slot of another shard, where the scan of a whole cluster has to continue."""
     owned = ctx.tables.of(ShardTable).owned or b""

@@ -23,9 +23,9 @@ from kvservice.keyspace.pausing import paced
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
+from kvservice.state_machine.behaviour_levels import SCAN_OMITS_VALUES
 from kvservice.state_machine.context import Context
 from kvservice.structures import Hash, Members, Set, SortedSet
-from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 Walked = TypeVar("Walked", bound=Members)
 Placed = TypeVar("Placed", Set, SortedSet)
@@ -49,7 +49,7 @@ def scan_members(
     members = read(ctx, args[1], wanted)
     if members is None:
         return [b"0", []]
-    if (word := _NAMES_ONLY.get(wanted)) and word in _option_words(args) and ctx.tables.level >= LEVEL_3:
+    if (word := _NAMES_ONLY.get(wanted)) and word in _option_words(args) and ctx.tables.level >= SCAN_OMITS_VALUES:
         args, texts = _without(word, args), _names
     count, pattern, _type_name = options_of(args, 3, has_type=False)
     items = whole(members)
@@ -65,11 +65,6 @@ def scan_members(
     )
     reply.cursor = b"%d" % first
     return reply
-
-
-def level_of_scan(args: Args) -> int:
-    """Return the feature level that the options of HSCAN or ZSCAN need."""
-    return OLDEST_LEVEL if _option_words(args).isdisjoint(_NAMES_ONLY.values()) else LEVEL_3
 
 
 def _option_words(args: Args) -> set[bytes]:

@@ -31,10 +31,11 @@ from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.values import STRING_TYPES, Value, text_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, KeysAnywhere, SizeOf
+from kvservice.state_machine.behaviour_levels import SORT_STORES_LIMITED_BYTES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.released_keys import ReleasedStore
 from kvservice.structures import ExpiringHash, Hash, List, Set, SortedSet
-from replication.feature_level import LEVEL_3, LEVEL_8
+from replication.feature_level import LEVEL_8
 
 Sortable = List | Set | SortedSet
 
@@ -318,7 +319,7 @@ def _reply_or_store(ctx: Context, parts: Iterable[list[bytes]], options: SortOpt
     for texts in answers:
         elements = [text or b"" for text in texts]
         size_bytes += sum(map(len, elements))
-        if patterns and size_bytes > bytes_max and ctx.tables.level >= LEVEL_3:
+        if patterns and size_bytes > bytes_max and ctx.tables.level >= SORT_STORES_LIMITED_BYTES:
             raise RequestError(f"SORT with GET stores at most {bytes_max} bytes")
         result.extend(elements)
     return _stored(ctx, options.target, result)
@@ -456,7 +457,7 @@ def _slot_keys_of(args: Args) -> Sequence[bytes]:
 @command(
     "sort key:0 [BY=pattern:pattern:1] [LIMIT=offset_count(offset:integer count:integer)] [GET=pattern:pattern:1++] "
     "[order<ASC | DESC>] [ALPHA=sorting:token] [STORE=destination:2]", "write denyoom", keys="RO access, OW update",
-    since="1.0.0", level=2, categories="list set sortedset dangerous", complexity=_OF_SORTED, find_keys=keys_of,
+    since="1.0.0", categories="list set sortedset dangerous", complexity=_OF_SORTED, find_keys=keys_of,
     makes_collection=True, sizes_after=_sizes_after, more_keys=(_PATTERN_KEYS, _STORE_KEY), has_key_patterns=True,
     slot_keys=_slot_keys_of,
 )  # fmt: skip
@@ -468,7 +469,7 @@ def sort(ctx: Context, args: Args) -> Reply:
 @command(
     "sort_ro key:0 [BY=pattern:pattern:1] [LIMIT=offset_count(offset:integer count:integer)] "
     "[GET=pattern:pattern:1++] [order<ASC | DESC>] [ALPHA=sorting:token]", "readonly", keys="RO access", since="7.0.0",
-    level=2, categories="list set sortedset dangerous", complexity=_OF_SORTED, sliced=True,
+    categories="list set sortedset dangerous", complexity=_OF_SORTED, sliced=True,
     find_keys=lambda args: args[1:2], more_keys=(_PATTERN_KEYS,), has_key_patterns=True, slot_keys=_slot_keys_of,
 )  # fmt: skip
 def sort_ro(ctx: Context, args: Args) -> Reply:

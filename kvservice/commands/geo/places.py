@@ -60,7 +60,7 @@ def distance_reply(distance: float) -> bytes:
 
 @command(
     "geoadd key:0 [condition<NX | XX>@6.2.0] [CH=change:token@6.2.0] longitude_latitude_member(longitude:double "
-    "latitude:double member)+", "write denyoom", keys="RW update", since="3.2.0", level=2,
+    "latitude:double member)+", "write denyoom", keys="RW update", since="3.2.0",
     complexity="O(M*log(N)) where M is the number of members named and N that of all",
 )  # fmt: skip
 def geoadd(ctx: Context, args: Args) -> Reply:
@@ -78,7 +78,7 @@ def geoadd(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "geopos key:0 member+", "readonly", keys="RO access", since="3.2.0", level=2, arity=-2, complexity=_OF_NAMED,
+    "geopos key:0 member+", "readonly", keys="RO access", since="3.2.0", arity=-2, complexity=_OF_NAMED,
     sliced=True,
 )  # fmt: skip
 def geopos(ctx: Context, args: Args) -> Reply:
@@ -91,7 +91,7 @@ def _places_of(members: SortedSet, names: Args) -> list[Reply]:
 
 
 @command(
-    "geohash key:0 member+", "readonly", keys="RO access", since="3.2.0", level=2, arity=-2, complexity=_OF_NAMED,
+    "geohash key:0 member+", "readonly", keys="RO access", since="3.2.0", arity=-2, complexity=_OF_NAMED,
     sliced=True,
 )  # fmt: skip
 def geohash(ctx: Context, args: Args) -> Reply:
@@ -103,7 +103,7 @@ def _geohashes_of(members: SortedSet, names: Args) -> list[Reply]:
     return [None if score is None else geohash_of(score) for score in scores_of(members, names)]
 
 
-@command("geodist key:0 member1 member2 [unit<M | KM | FT | MI>]", "readonly", keys="RO access", since="3.2.0", level=2)
+@command("geodist key:0 member1 member2 [unit<M | KM | FT | MI>]", "readonly", keys="RO access", since="3.2.0")
 def geodist(ctx: Context, args: Args) -> Reply:
     """Returns the distance between two members."""
     if len(args) > 5:

@@ -280,7 +280,7 @@ def _match_reply(found: Found, query: _Query) -> Reply:
     "geosearch key:0 from<FROMMEMBER=member | FROMLONLAT=longitude_latitude(longitude:double latitude:double)> "
     "by<circle(BYRADIUS=radius:double unit<M | KM | FT | MI>) | box(BYBOX=width:double height:double unit<M | KM | "
     "FT | MI>)> [order<ASC | DESC>] [count(COUNT=count:integer [ANY])] [WITHCOORD] [WITHDIST] [WITHHASH]", "readonly",
-    keys="RO access", since="6.2.0", level=2, complexity=_AROUND, sliced=True,
+    keys="RO access", since="6.2.0", complexity=_AROUND, sliced=True,
 )  # fmt: skip
 def geosearch(ctx: Context, args: Args) -> Reply:
     """Returns the members within a circle or box."""
@@ -294,7 +294,7 @@ def geosearch(ctx: Context, args: Args) -> Reply:
     "geosearchstore destination:0 source:1 from<FROMMEMBER=member | FROMLONLAT=longitude_latitude(longitude:double "
     "latitude:double)> by<circle(BYRADIUS=radius:double unit<M | KM | FT | MI>) | box(BYBOX=width:double "
     "height:double unit<M | KM | FT | MI>)> [order<ASC | DESC>] [count(COUNT=count:integer [ANY])] [STOREDIST]",
-    "write denyoom", keys="OW update, RO access", since="6.2.0", level=2, complexity=_AROUND, makes_collection=True,
+    "write denyoom", keys="OW update, RO access", since="6.2.0", complexity=_AROUND, makes_collection=True,
     copies_to=0,
 )  # fmt: skip
 def geosearchstore(ctx: Context, args: Args) -> Reply:
@@ -334,7 +334,7 @@ command.add(
     _around_place(True),
     "georadius key:0 longitude:double latitude:double radius:double unit<M | KM | FT | MI> [WITHCOORD] [WITHDIST] "
     "[WITHHASH] [count(COUNT=count:integer [ANY@6.2.0])] [order<ASC | DESC>] [STORE=key:1] [STOREDIST=key:2]",
-    "write denyoom", keys="RO access, OW update", since="3.2.0", level=2, complexity=_AROUND, find_keys=_keys_of,
+    "write denyoom", keys="RO access, OW update", since="3.2.0", complexity=_AROUND, find_keys=_keys_of,
     makes_collection=True, copies_to=1, more_keys=(KeysAfter("STORE", 6), KeysAfter("STOREDIST", 6)),
     summary="Returns or stores the members within a circle (GEOSEARCH's old form).",
 )  # fmt: skip
@@ -342,7 +342,7 @@ command.add(
     _around_place(False),
     "georadius_ro key:0 longitude:double latitude:double radius:double unit<M | KM | FT | MI> [WITHCOORD] [WITHDIST] "
     "[WITHHASH] [count(COUNT=count:integer [ANY@6.2.0])] [order<ASC | DESC>]", "readonly", keys="RO access",
-    since="3.2.10", level=2, complexity=_AROUND, sliced=True,
+    since="3.2.10", complexity=_AROUND, sliced=True,
     summary="Returns the members within a circle (GEOSEARCH's old form).",
 )  # fmt: skip
 
@@ -366,13 +366,13 @@ command.add(
     _around_member(True),
     "georadiusbymember key:0 member radius:double unit<M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] "
     "[count(COUNT=count:integer [ANY])] [order<ASC | DESC>] [STORE=key:1] [STOREDIST=key:2]", "write denyoom",
-    keys="RO access, OW update", since="3.2.0", level=2, complexity=_AROUND, find_keys=_keys_of, makes_collection=True,
+    keys="RO access, OW update", since="3.2.0", complexity=_AROUND, find_keys=_keys_of, makes_collection=True,
     copies_to=1, more_keys=(KeysAfter("STORE", 5), KeysAfter("STOREDIST", 5)),
     summary="Returns or stores the members near a member (GEOSEARCH's old form).",
 )  # fmt: skip
 command.add(
     _around_member(False),
     "georadiusbymember_ro key:0 member radius:double unit<M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] "
-    "[count(COUNT=count:integer [ANY])] [order<ASC | DESC>]", "readonly", keys="RO access", since="3.2.10", level=2,
+    "[count(COUNT=count:integer [ANY])] [order<ASC | DESC>]", "readonly", keys="RO access", since="3.2.10",
     complexity=_AROUND, sliced=True, summary="Returns the members near a member (GEOSEARCH's old form).",
 )  # fmt: skip

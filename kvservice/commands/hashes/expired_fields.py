@@ -106,7 +106,7 @@ def remove_expired_fields(ctx: Context) -> None:
 
 
 @command.internal(
-    EXPIRE_FIELDS, -3, "write", level=3, positions=KeySpec(2, -1), slot_keys=in_any_slots, changes=lambda args: args[2:]
+    EXPIRE_FIELDS, -3, "write", positions=KeySpec(2, -1), slot_keys=in_any_slots, changes=lambda args: args[2:]
 )
 def _expire_fields(ctx: Context, args: Args) -> Reply:
     db, left = ctx.db, int(args[1])

@@ -131,11 +131,11 @@ for _name, _time, _unit, _summary in (
 ):  # fmt: skip
     command.add(
         _expiring(_unit), f"{_name} key:0 {_time} [condition<NX | XX | GT | LT>] {_FIELDS}", "write fast",
-        keys="RW update", since="7.4.0", level=3, complexity=OF_NAMED, summary=_summary,
+        keys="RW update", since="7.4.0", complexity=OF_NAMED, summary=_summary,
     )  # fmt: skip
 
 
-@command(f"hpersist key:0 {_FIELDS}", "write fast", keys="RW update", since="7.4.0", level=3, complexity=OF_NAMED)
+@command(f"hpersist key:0 {_FIELDS}", "write fast", keys="RW update", since="7.4.0", complexity=OF_NAMED)
 def hpersist(ctx: Context, args: Args) -> Reply:
     """Removes the expiry times of fields of a hash."""
     fields = opened_hash(ctx, args[1])
@@ -176,7 +176,7 @@ for _name, _unit_ms, _is_relative, _summary in (
 ):
     command.add(
         _reading_deadlines(_unit_ms, is_relative=_is_relative), f"{_name} key:0 {_FIELDS}", "readonly fast",
-        keys="RO access", since="7.4.0", level=3, complexity=OF_NAMED, summary=_summary, sliced=True,
+        keys="RO access", since="7.4.0", complexity=OF_NAMED, summary=_summary, sliced=True,
         tips="nondeterministic_output" if _is_relative else "", shows_time=_is_relative,
     )  # fmt: skip
 
@@ -190,7 +190,7 @@ def _size_of(values: Iterable[bytes | None]) -> int:
 
 @command(
     f"hgetex key:0 [expiration<{_TIMES} | PERSIST>] {_FIELDS}", "write fast", keys="RW access update", since="8.0.0",
-    level=3, complexity=OF_NAMED,
+    complexity=OF_NAMED,
 )  # fmt: skip
 def hgetex(ctx: Context, args: Args) -> Reply:
     """Returns the values of hash fields, and sets or removes their expiry times."""
@@ -218,7 +218,7 @@ def hgetex(ctx: Context, args: Args) -> Reply:
 @command(
     f"hsetex key:0 [condition<FNX | FXX>] [expiration<{_TIMES} | KEEPTTL>]"
     " FIELDS=fields(numfields:integer data(field value)+)",
-    "write denyoom fast", keys="RW update", since="8.0.0", level=3, complexity=OF_NAMED,
+    "write denyoom fast", keys="RW update", since="8.0.0", complexity=OF_NAMED,
 )  # fmt: skip
 def hsetex(ctx: Context, args: Args) -> Reply:
     """Sets fields of a hash with an expiry time."""
@@ -238,7 +238,7 @@ def hsetex(ctx: Context, args: Args) -> Reply:
     return 1
 
 
-@command(f"hgetdel key:0 {_FIELDS}", "write fast", keys="RW access delete", since="8.0.0", level=3, complexity=OF_NAMED)
+@command(f"hgetdel key:0 {_FIELDS}", "write fast", keys="RW access delete", since="8.0.0", complexity=OF_NAMED)
 def hgetdel(ctx: Context, args: Args) -> Reply:
     """Returns the values of hash fields, and removes the fields."""
     fields = opened_hash(ctx, args[1])

@@ -17,7 +17,7 @@ from kvservice.commands.base.collections import read, signal_modified
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.random_members_sliced import are_many, picked_later
 from kvservice.commands.base.sliced_reads import LONG_FROM, items_of, later, of_named
-from kvservice.commands.generic.scan_members import level_of_scan, scan_members
+from kvservice.commands.generic.scan_members import scan_members
 from kvservice.commands.hashes.expired_fields import HASHTABLE as HASHTABLE
 from kvservice.commands.hashes.expired_fields import LISTPACK as LISTPACK
 from kvservice.commands.hashes.expired_fields import AnyHash, closed_hash, opened_hash, visible, without_expired
@@ -61,7 +61,7 @@ def store(ctx: Context, fields: AnyHash, args: Args, event: bytes = b"hset", kee
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "hset key:0 field_value(field value)+", "write denyoom fast", keys="RW update", since="2.0.0", level=2,
+    "hset key:0 field_value(field value)+", "write denyoom fast", keys="RW update", since="2.0.0",
     complexity=OF_NAMED,
 )  # fmt: skip
 def hset(ctx: Context, args: Args) -> Reply:
@@ -73,7 +73,7 @@ def hset(ctx: Context, args: Args) -> Reply:
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "hmset key:0 field_value(field value)+", "write denyoom fast", keys="RW update", since="2.0.0", level=2,
+    "hmset key:0 field_value(field value)+", "write denyoom fast", keys="RW update", since="2.0.0",
     complexity=OF_NAMED,
 )  # fmt: skip
 def hmset(ctx: Context, args: Args) -> Reply:
@@ -84,7 +84,7 @@ def hmset(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command("hsetnx key:0 field value", "write denyoom fast", keys="RW insert", since="2.0.0", level=2)
+@command("hsetnx key:0 field value", "write denyoom fast", keys="RW insert", since="2.0.0")
 def hsetnx(ctx: Context, args: Args) -> Reply:
     """Sets a field of a hash if it does not exist."""
     fields = opened_hash(ctx, args[1])
@@ -92,7 +92,7 @@ def hsetnx(ctx: Context, args: Args) -> Reply:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("hincrby key:0 field increment:integer", "write denyoom fast", keys="RW access update", since="2.0.0", level=2)
+@command("hincrby key:0 field increment:integer", "write denyoom fast", keys="RW access update", since="2.0.0")
 def hincrby(ctx: Context, args: Args) -> Reply:
     """Adds a number to the integer in a field of a hash."""
     amount = integer(args[3])
@@ -105,9 +105,7 @@ def hincrby(ctx: Context, args: Args) -> Reply:
     return total
 
 
-@command(
-    "hincrbyfloat key:0 field increment:double", "write denyoom fast", keys="RW access update", since="2.6.0", level=2
-)
+@command("hincrbyfloat key:0 field increment:double", "write denyoom fast", keys="RW access update", since="2.6.0")
 def hincrbyfloat(ctx: Context, args: Args) -> Reply:
     """Adds a floating-point number to the number in a field.
 
@@ -127,7 +125,7 @@ def hincrbyfloat(ctx: Context, args: Args) -> Reply:
     return text
 
 
-@command("hdel key:0 field+", "write fast", keys="RW delete", since="2.0.0", level=2, complexity=OF_NAMED)
+@command("hdel key:0 field+", "write fast", keys="RW delete", since="2.0.0", complexity=OF_NAMED)
 def hdel(ctx: Context, args: Args) -> Reply:
     """Removes fields of a hash."""
     fields = opened_hash(ctx, args[1])
@@ -142,7 +140,7 @@ def hdel(ctx: Context, args: Args) -> Reply:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("hget key:0 field", "readonly fast", keys="RO access", since="2.0.0", level=2)
+@command("hget key:0 field", "readonly fast", keys="RO access", since="2.0.0")
 def hget(ctx: Context, args: Args) -> Reply:
     """Returns the value of a field of a hash."""
     fields = read(ctx, args[1], Hash)
@@ -150,9 +148,7 @@ def hget(ctx: Context, args: Args) -> Reply:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command(
-    "hmget key:0 field+", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=OF_NAMED, sliced=True
-)
+@command("hmget key:0 field+", "readonly fast", keys="RO access", since="2.0.0", complexity=OF_NAMED, sliced=True)
 def hmget(ctx: Context, args: Args) -> Reply:
     """Returns the values of several fields of a hash."""
     fields = read(ctx, args[1], Hash)
@@ -167,21 +163,21 @@ def _values_of(fields: Hash, names: Args) -> list[bytes | None]:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("hexists key:0 field", "readonly fast", keys="RO", since="2.0.0", level=2)
+@command("hexists key:0 field", "readonly fast", keys="RO", since="2.0.0")
 def hexists(ctx: Context, args: Args) -> Reply:
     """Returns whether a hash has a field."""
     fields = read(ctx, args[1], Hash)
     return int(fields is not None and fields.get(args[2]) is not None)
 
 
-@command("hstrlen key:0 field", "readonly fast", keys="RO", since="3.2.0", level=2)
+@command("hstrlen key:0 field", "readonly fast", keys="RO", since="3.2.0")
 def hstrlen(ctx: Context, args: Args) -> Reply:
     """Returns the length of a field's value in bytes."""
     fields = read(ctx, args[1], Hash)
     return 0 if fields is None else len(fields.get(args[2]) or b"")
 
 
-@command("hlen key:0", "readonly fast", keys="RO", since="2.0.0", level=2)
+@command("hlen key:0", "readonly fast", keys="RO", since="2.0.0")
 def hlen(ctx: Context, args: Args) -> Reply:
     """Counts the fields of a hash."""
     fields = read(ctx, args[1], Hash)
@@ -190,7 +186,7 @@ def hlen(ctx: Context, args: Args) -> Reply:
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "hgetall key:0", "readonly", keys="RO access", since="2.0.0", level=2, complexity=_OF_ALL,
+    "hgetall key:0", "readonly", keys="RO access", since="2.0.0", complexity=_OF_ALL,
     tips="nondeterministic_output_order", sliced=True,
 )  # fmt: skip
 def hgetall(ctx: Context, args: Args) -> Reply:
@@ -206,7 +202,7 @@ def hgetall(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "hkeys key:0", "readonly", keys="RO access", since="2.0.0", level=2, complexity=_OF_ALL,
+    "hkeys key:0", "readonly", keys="RO access", since="2.0.0", complexity=_OF_ALL,
     tips="nondeterministic_output_order", sliced=True,
 )  # fmt: skip
 def hkeys(ctx: Context, args: Args) -> Reply:
@@ -220,7 +216,7 @@ def hkeys(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "hvals key:0", "readonly", keys="RO access", since="2.0.0", level=2, complexity=_OF_ALL,
+    "hvals key:0", "readonly", keys="RO access", since="2.0.0", complexity=_OF_ALL,
     tips="nondeterministic_output_order", sliced=True,
 )  # fmt: skip
 def hvals(ctx: Context, args: Args) -> Reply:
@@ -242,7 +238,7 @@ def _names(pairs: Sequence[tuple[bytes, bytes]]) -> list[Reply]:
 
 
 @command(
-    "hrandfield key:0 [options(count:integer [WITHVALUES])]", "readonly", keys="RO access", since="6.2.0", level=2,
+    "hrandfield key:0 [options(count:integer [WITHVALUES])]", "readonly", keys="RO access", since="6.2.0",
     reads_node_state=True,
     complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
@@ -289,8 +285,7 @@ def _some_live(ctx: Context, view: LiveFields, count: int, kind: type, shown: Ca
 
 @command(
     "hscan key:0 cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer] [NOVALUES]", "readonly",
-    keys="RO access", since="2.8.0", level=2, complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
-    find_level=level_of_scan,
+    keys="RO access", since="2.8.0", complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def hscan(ctx: Context, args: Args) -> Reply:
     """Returns one page of a hash's fields and a cursor for the next."""

@@ -90,7 +90,7 @@ def _store(ctx: Context, key: bytes, text: bytearray, changes: int) -> None:
 
 
 @command(
-    "pfadd key:0 [element+]", "write denyoom fast", keys="RW insert", since="2.8.9", level=2,
+    "pfadd key:0 [element+]", "write denyoom fast", keys="RW insert", since="2.8.9",
     complexity="O(N) where N is the number of elements",
 )  # fmt: skip
 def pfadd(ctx: Context, args: Args) -> Reply:
@@ -106,7 +106,7 @@ def pfadd(ctx: Context, args: Args) -> Reply:
     return 1 if changes else 0
 
 
-@command("pfcount key:0+", "readonly", keys="RO access", since="2.8.9", level=2, complexity=_OF_KEYS)
+@command("pfcount key:0+", "readonly", keys="RO access", since="2.8.9", complexity=_OF_KEYS)
 def pfcount(ctx: Context, args: Args) -> Reply:
     """Estimates how many different elements were added."""
     if len(args) == 2:
@@ -123,7 +123,7 @@ def pfcount(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "pfmerge destkey:0 sourcekey:1+", "write denyoom", keys="RW access insert, RO access", since="2.8.9", level=2,
+    "pfmerge destkey:0 sourcekey:1+", "write denyoom", keys="RW access insert, RO access", since="2.8.9",
     arity=-2, complexity=_OF_KEYS, copies_to=0,
 )  # fmt: skip
 def pfmerge(ctx: Context, args: Args) -> Reply:
@@ -141,7 +141,7 @@ def pfmerge(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "pfdebug subcommand key:0", "write denyoom admin", keys="RW access", since="2.8.9", level=2,
+    "pfdebug subcommand key:0", "write denyoom admin", keys="RW access", since="2.8.9",
     complexity="O(N) where N is the number of registers",
 )  # fmt: skip
 def pfdebug(ctx: Context, args: Args) -> Reply:
@@ -175,7 +175,7 @@ def _shown(value: int, run: int) -> bytes:
     return (b"z:%d" if value == ZEROS else b"Z:%d") % run
 
 
-@command("pfselftest", "admin", since="2.8.9", level=2)
+@command("pfselftest", "admin", since="2.8.9")
 def pfselftest(ctx: Context, _args: Args) -> Reply:
     """Checks the estimates of HyperLogLogs.
 

@@ -30,19 +30,19 @@ RESTORED: Final = b"REDAN.RESTORED"
 command = CommandGroup()
 
 
-@command.internal(BEGIN, 1, "write", level=2)
+@command.internal(BEGIN, 1, "write")
 def _begin(context: Context, _args: Args) -> Reply:
     return context.index
 
 
-@command.internal(RECORD, 5, "write", level=2)
+@command.internal(RECORD, 5, "write")
 def _record(context: Context, args: Args) -> Reply:
     snapshot_index, size_bytes, log_index = map(int, args[2:])
     context.tables.of(BackupTable).note(args[1].decode(), snapshot_index, size_bytes, log_index, context.clock.now_ms)
     return OK
 
 
-@command.internal(RESTORED, 1, "write", level=2)
+@command.internal(RESTORED, 1, "write")
 def _restored(context: Context, _args: Args) -> Reply:
     tables = context.tables
     # A BLPOP that waited in the old cluster would take the first element that is pushed in the new one.

@@ -42,6 +42,7 @@ from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder, no_keys
+from kvservice.state_machine.behaviour_levels import PUTTING_BACK_KEEPS_DATABASE
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import (
     KEPT,
@@ -54,7 +55,6 @@ from kvservice.state_machine.tables.blocked_clients import (
     is_null,
 )
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import LEVEL_3
 
 PREFIX: Final = b"REDAN.WAIT."
 LOOK: Final = b"REDAN.LOOK."
@@ -77,14 +77,14 @@ REASONS: Final[dict[bytes, Reply]] = {b"TIMEOUT": NULL_ARRAY, b"ERROR": ErrorRep
 command = CommandGroup()
 
 
-@command.internal(UNWAIT, -3, "write", level=2, changes=no_keys)
+@command.internal(UNWAIT, -3, "write", changes=no_keys)
 def unwait(context: Context, args: Args) -> Reply:
     """End these waits, and return how many existed."""
     table = context.tables.of(BlockedClientTable)
     return sum([table.end(name, REASONS[args[1]]) for name in args[2:]])
 
 
-@command.internal(DOUBT, -2, "write", level=2, changes=no_keys)
+@command.internal(DOUBT, -2, "write", changes=no_keys)
 def doubt(context: Context, args: Args) -> Reply:
     """Return how many of these waits exist, and prevent the others from ever starting."""
     table = context.tables.of(BlockedClientTable)
@@ -94,7 +94,7 @@ def doubt(context: Context, args: Args) -> Reply:
     return sum([name in table for name in args[1:]])
 
 
-@command.internal(EXPIRED, -2, "write", level=2, changes=lambda args: args[1:])
+@command.internal(EXPIRED, -2, "write", changes=lambda args: args[1:])
 def expired(context: Context, args: Args) -> Reply:
     """Mark these keys as possibly gone, so that the commands that need them run again."""
     table = context.tables.of(BlockedClientTable)
@@ -103,7 +103,7 @@ def expired(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(DUE, -2, "write", level=3, changes=lambda args: args[1:])
+@command.internal(DUE, -2, "write", changes=lambda args: args[1:])
 def due(context: Context, args: Args) -> Reply:
     """Mark these keys as ready, so that the commands that are blocked on them run again."""
     table = context.tables.of(BlockedClientTable)
@@ -112,7 +112,7 @@ def due(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(TOGETHER, 1, "write", level=2, changes=no_keys)
+@command.internal(TOGETHER, 1, "write", changes=no_keys)
 def together(context: Context, _args: Args) -> Reply:
     """Serve no blocked client before the end of this entry."""
     context.tables.of(BlockedClientTable).are_together = True
@@ -208,7 +208,7 @@ def _popped_key(args: Args) -> Sequence[bytes]:
     return cast("list[bytes]", reply)[:1] if isinstance(reply, list) else args[3:4]
 
 
-@command.internal(GIVE_BACK, -3, "write", level=2, with_table=True, slot_keys=_popped_key)
+@command.internal(GIVE_BACK, -3, "write", with_table=True, slot_keys=_popped_key)
 def give_back(table: CommandTable, context: Context, args: Args) -> Reply:
     """Put back the elements that a blocking command took for a client that had disconnected."""
     [reply] = decode_replies(args[1])
@@ -233,13 +233,13 @@ def _put_back(table: CommandTable, context: Context, given: Given) -> bool:
     return True
 
 
-@command.internal(SEND_OFFER, 2, "write", level=4, changes=no_keys)
+@command.internal(SEND_OFFER, 2, "write", changes=no_keys)
 def send_offer(context: Context, args: Args) -> Reply:
     """End an offer, and return whether it existed."""
     return int(context.tables.of(BlockedClientTable).take_offer(args[1]) is not None)
 
 
-@command.internal(RETURN_OFFER, 2, "write", level=4, with_table=True)
+@command.internal(RETURN_OFFER, 2, "write", with_table=True)
 def return_offer(table: CommandTable, context: Context, args: Args) -> Reply:
     """End an offer and put its elements back; return whether that is left to the caller."""
     given, selected = context.tables.of(BlockedClientTable).take_offer(args[1]), context.db
@@ -248,7 +248,7 @@ def return_offer(table: CommandTable, context: Context, args: Args) -> Reply:
     return int(is_left)
 
 
-@command.internal(UNWAIT_NODE, 3, "write", level=2, with_table=True)
+@command.internal(UNWAIT_NODE, 3, "write", with_table=True)
 def unwait_node(table: CommandTable, context: Context, args: Args) -> Reply:
     """End the waits of a node that is gone, and put back the elements that it can no longer deliver."""
     waits = context.tables.of(BlockedClientTable)
@@ -257,12 +257,12 @@ def unwait_node(table: CommandTable, context: Context, args: Args) -> Reply:
     for given in waits.take_given(args[1], int(args[2]), context.tables.level):
         _put_back(table, context, given)
     # Before this level, followers ran the rest of the entry in the last wait's database. Such entries replay so.
-    if context.tables.level >= LEVEL_3:
+    if context.tables.level >= PUTTING_BACK_KEEPS_DATABASE:
         context.db = selected
     return OK
 
 
-@command.internal(UNWAIT_LEFT, -2, "write", level=6, with_table=True)
+@command.internal(UNWAIT_LEFT, -2, "write", with_table=True)
 def unwait_left(table: CommandTable, context: Context, args: Args) -> Reply:
     """End the waits of clients that have left, and put their elements back; return those that cannot be here."""
     waits, names = context.tables.of(BlockedClientTable), dict.fromkeys(args[1:])
@@ -275,7 +275,7 @@ def unwait_left(table: CommandTable, context: Context, args: Args) -> Reply:
     return [[given.wait.db, encode_replies([given.reply]), *given.wait.command] for given in rest]
 
 
-@command.internal(DELIVERED, -3, "write", level=6, changes=no_keys)
+@command.internal(DELIVERED, -3, "write", changes=no_keys)
 def delivered(context: Context, args: Args) -> Reply:
     """Drop the kept replies that their node has dealt with."""
     context.tables.of(BlockedClientTable).confirm(args[1], int(args[2]), {*args[3:]})

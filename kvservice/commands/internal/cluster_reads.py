@@ -20,7 +20,7 @@ KEYS_IN_SLOT: Final = b"REDAN.KEYSINSLOT"
 command = CommandGroup()
 
 
-@command.internal(COUNT_IN_SLOT, 2, "readonly", level=1)
+@command.internal(COUNT_IN_SLOT, 2, "readonly")
 def count_in_slot(ctx: Context, args: Args) -> Reply:
     """Return the number of unexpired keys in a slot of the database."""
     db, slot = ctx.db, int(args[1])
@@ -30,7 +30,7 @@ def count_in_slot(ctx: Context, args: Args) -> Reply:
     return len(db.values[slot]) - expiries.count_due(db.clock.expired_ms)
 
 
-@command.internal(KEYS_IN_SLOT, 3, "readonly", level=1)
+@command.internal(KEYS_IN_SLOT, 3, "readonly")
 def keys_in_slot(ctx: Context, args: Args) -> Reply:
     """Return up to a given number of unexpired keys of a slot."""
     db, slot = ctx.db, int(args[1])

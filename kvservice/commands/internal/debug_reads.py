@@ -31,7 +31,7 @@ LRU_CLOCK_MASK: Final = 0xFFFFFF
 command = CommandGroup()
 
 
-@command.internal(POSITION, 1, "readonly", level=1)
+@command.internal(POSITION, 1, "readonly")
 def position(ctx: Context, _args: Args) -> Reply:
     """Return the index of the last applied entry, once the log's time covers every key that has expired."""
     for database in ctx.databases:
@@ -48,7 +48,7 @@ def begin_digests(ctx: Context, args: Args) -> LongRead | None:
     return LongRead(_digesting(copies), ())
 
 
-@command.internal(VALUE_DIGESTS, -2, "readonly", level=1, positions=ALL_KEYS, begin=begin_digests)
+@command.internal(VALUE_DIGESTS, -2, "readonly", positions=ALL_KEYS, begin=begin_digests)
 def value_digests(ctx: Context, args: Args) -> Reply:
     """Return the digest of each key's value, or zeros for a missing key."""
     return at_once(_digesting([(ctx.db.get(key), ctx.db.expiry_of(key) is not None) for key in args[1:]]))
@@ -72,7 +72,7 @@ def begin_inspection(ctx: Context, args: Args) -> LongRead | None:
     return LongRead(with_copy(value, lambda copy: _inspecting(copy, line, limits)), ())
 
 
-@command.internal(INSPECT, 2, "readonly", level=1, positions=ONE_KEY, begin=begin_inspection)
+@command.internal(INSPECT, 2, "readonly", positions=ONE_KEY, begin=begin_inspection)
 def inspect(ctx: Context, args: Args) -> Reply:
     """Return the line of DEBUG OBJECT, or null."""
     value = ctx.db.get(args[1])

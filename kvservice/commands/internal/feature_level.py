@@ -19,7 +19,7 @@ from kvservice.state_machine.tables.databases import DatabaseCount
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.retries import RetryTable
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import LEVEL_4, LEVEL_8, NEWEST_LEVEL
+from replication.feature_level import LEVEL_8, NEWEST_LEVEL, OLDEST_LEVEL
 
 RAISE: Final = b"REDAN.NEEDS.NEWER.VERSION"
 DATABASES: Final = b"REDAN.DATABASES"
@@ -44,12 +44,11 @@ def _raise_level(context: Context, args: Args) -> Reply:
 
 # A single node runs it before it serves clients, hence "loading".
 for _level in range(FIRST_RAISED_LEVEL, NEWEST_LEVEL + 1):
-    command.internal(raising(_level)[0], 2, "write loading", level=1)(_raise_level)
+    command.internal(raising(_level)[0], 2, "write loading", level=OLDEST_LEVEL)(_raise_level)
 
 
-# Level 1, because it follows the command that raises the level to 4 in the same entry.
-@command.internal(DATABASES, 2, "write loading", level=1)
+# It follows the command that first raises the level, in the same entry.
+@command.internal(DATABASES, 2, "write loading", level=OLDEST_LEVEL)
 def _set_databases(context: Context, args: Args) -> Reply:
-    assert context.tables.level >= LEVEL_4
     context.tables.of(DatabaseCount).value = int(args[1])
     return OK

@@ -63,13 +63,13 @@ AS_RESTORE: Final = CheckedAs("restore", EVERY_KEY)
 command = CommandGroup()
 
 
-@command.internal(GET, 1, "readonly", level=5, checked_as=AS_RESTORE)
+@command.internal(GET, 1, "readonly", checked_as=AS_RESTORE)
 def _get(ctx: Context, _args: Args) -> Reply:
     table = ctx.tables.of(ImportTable)
     return [table.evicted, *(table.running or ())]
 
 
-@command.internal(BEGIN, 5, "write", level=5, checked_as=AS_RESTORE)
+@command.internal(BEGIN, 5, "write", checked_as=AS_RESTORE)
 def _begin(ctx: Context, args: Args) -> Reply:
     importer, address, source_id, mode = map(bytes, args[1:])
     table = ctx.tables.of(ImportTable)
@@ -87,7 +87,7 @@ def _begin(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(RESUME, 5, "write", level=5, checked_as=AS_RESTORE)
+@command.internal(RESUME, 5, "write", checked_as=AS_RESTORE)
 def _resume(ctx: Context, args: Args) -> Reply:
     importer, address, source_id, position = map(bytes, args[1:])
     table = ctx.tables.of(ImportTable)
@@ -97,7 +97,7 @@ def _resume(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(END, 2, "write", level=5, checked_as=AS_RESTORE)
+@command.internal(END, 2, "write", checked_as=AS_RESTORE)
 def _end(ctx: Context, args: Args) -> Reply:
     if args[1]:
         _check_importer(ctx, args[1])
@@ -143,7 +143,7 @@ def may_be_packed(spec: CommandSpec) -> bool:
     return is_simple and spec.changes_data and spec.name.upper().encode() not in MOVING
 
 
-@command.internal(PACKED, 2, "write denyoom", level=5, with_table=True, checked_as=AS_RESTORE)
+@command.internal(PACKED, 2, "write denyoom", with_table=True, checked_as=AS_RESTORE)
 def _run_packed(table: CommandTable, ctx: Context, args: Args) -> Reply:
     failures: list[Reply] = []
     # The compiled loop checks no slots.
@@ -162,13 +162,13 @@ def _run_packed(table: CommandTable, ctx: Context, args: Args) -> Reply:
     return failures
 
 
-@command.internal(OPEN, 1, "write", level=5, changes_only_tables=True)
+@command.internal(OPEN, 1, "write", changes_only_tables=True)
 def _open(ctx: Context, _args: Args) -> Reply:
     ctx.tables.of(ImportTable).is_in_batch = True
     return OK
 
 
-@command.internal(CLOSE, 4, "write", level=5, changes_only_tables=True)
+@command.internal(CLOSE, 4, "write", changes_only_tables=True)
 def _close(ctx: Context, args: Args) -> Reply:
     table = ctx.tables.of(ImportTable)
     table.is_in_batch = False
@@ -211,7 +211,7 @@ def _take_apart(ctx: Context, args: Args) -> Several:
 
 @command.derived
 def _batch_specs(table: CommandTable) -> list[CommandSpec]:
-    fields = transaction_fields(table, _commands_in) | {"slot_keys": in_any_slots, "level": 5, "shown_as": _shown}
+    fields = transaction_fields(table, _commands_in) | {"slot_keys": in_any_slots, "shown_as": _shown}
     specs = BATCH.specs(_run_batch, _take_apart, -COMMANDS_AT, **fields)
     del specs[BATCH.reading]  # even an empty batch moves the position
     return [*specs.values()]

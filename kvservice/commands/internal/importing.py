@@ -57,11 +57,15 @@ from kvservice.rdb.streams import extend_stream
 from kvservice.rdb.strings import BadPayload
 from kvservice.rdb.values import READERS, STRING
 from kvservice.rdb.versions import NEWER_TYPES
+from kvservice.state_machine.behaviour_levels import (
+    DOCUMENTS_ARE_READ,
+    HELD_EXPIRY_IS_RELEASED_BY_SLOT,
+    RDB_OF_REDIS_8_IS_READ,
+)
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import Collection, ExpiringHash, Set, Stream
-from replication.feature_level import LEVEL_3, LEVEL_5, LEVEL_6
 
 KEYS: Final = b"REDAN.IMPORT.KEYS"
 PIECE: Final = b"REDAN.IMPORT.PIECE"
@@ -173,7 +177,7 @@ def _bytes_imported(args: Args) -> int:
 
 
 @command.internal(
-    KEYS, 5, "write denyoom", level=2, checked_as=CheckedAs("restore", EVERY_KEY), sizes_after=adding(_bytes_imported)
+    KEYS, 5, "write denyoom", checked_as=CheckedAs("restore", EVERY_KEY), sizes_after=adding(_bytes_imported)
 )
 def import_keys(ctx: Context, args: Args) -> Reply:
     """Store whole keys."""
@@ -183,10 +187,10 @@ def import_keys(ctx: Context, args: Args) -> Reply:
     except BadPayload:
         raise RequestError(BAD_FORMAT) from None
     # Earlier releases could not parse these records, so this error comes before any other.
-    if ctx.tables.level < LEVEL_6 and any(is_document(body) for _expiry_ms, _key, body in others):
+    if ctx.tables.level < DOCUMENTS_ARE_READ and any(is_document(body) for _expiry_ms, _key, body in others):
         raise RequestError(BAD_FORMAT)
     _check_owned(ctx, (key for keys in (strings, others) for _expiry_ms, key, _value in keys))
-    if ctx.tables.level < LEVEL_3 and any(body[0] in NEWER_TYPES for _expiry_ms, _key, body in others):
+    if ctx.tables.level < RDB_OF_REDIS_8_IS_READ and any(body[0] in NEWER_TYPES for _expiry_ms, _key, body in others):
         raise RequestError(BAD_FORMAT)
     storing = _storing(ctx, run)
     for keys, add in ((strings, run.add_string), (others, run.add_other)):
@@ -218,7 +222,7 @@ def _storing(ctx: Context, run: _Import) -> Storing | None:
 
 
 @command.internal(
-    PIECE, 5, "write denyoom", level=2, checked_as=CheckedAs("restore", EVERY_KEY), sizes_after=adding(_bytes_imported)
+    PIECE, 5, "write denyoom", checked_as=CheckedAs("restore", EVERY_KEY), sizes_after=adding(_bytes_imported)
 )
 def import_piece(ctx: Context, args: Args) -> Reply:
     """Begin, continue or complete a large collection."""
@@ -229,7 +233,7 @@ def import_piece(ctx: Context, args: Args) -> Reply:
     except (BadPayload, KeyError):
         raise RequestError(BAD_FORMAT) from None
     _check_owned(ctx, [key])
-    if kind in NEWER_TYPES and ctx.tables.level < LEVEL_3:
+    if kind in NEWER_TYPES and ctx.tables.level < RDB_OF_REDIS_8_IS_READ:
         raise RequestError(BAD_FORMAT)
     if run.flags & FIRST:
         if not (run.is_live(expiry_ms) and run.admits(key)):
@@ -291,18 +295,18 @@ def _extend(value: Collection, body: bytes, flags: int, level: int) -> bool:
 
 @command.derived
 def _replay_specs(table: CommandTable) -> list[CommandSpec]:
-    fields = transaction_fields(table, transactions.commands_in) | {"slot_keys": in_any_slots, "level": 3}
+    fields = transaction_fields(table, transactions.commands_in) | {"slot_keys": in_any_slots}
     specs = REPLAY.specs(transactions.run, transactions.run_scripted, -2, group="transactions", **fields)
     return [specs[REPLAY.writing], specs[REPLAY.growing]]
 
 
-@command.internal(RELEASE, 2, "write", level=2, checked_as=CheckedAs("restore", EVERY_KEY))
+@command.internal(RELEASE, 2, "write", checked_as=CheckedAs("restore", EVERY_KEY))
 def release(ctx: Context, args: Args) -> Reply:
     """Release held expiry times from a slot on, and return the slot at which to continue."""
     db, first, budget = ctx.db, int(args[1]), RELEASED_KEYS_MAX
     end = min(SLOTS, first + RELEASED_SLOTS_MAX)
     # Continuing inside a slot has to search it again, which takes quadratic time for the keys of one hash tag.
-    takes_whole_slots = ctx.tables.level >= LEVEL_5
+    takes_whole_slots = ctx.tables.level >= HELD_EXPIRY_IS_RELEASED_BY_SLOT
     for slot in range(first, end):
         limit = UNLIMITED if takes_whole_slots else budget
         count = _release_keys(ctx, slot, limit) if db.expiry_times(slot) else 0

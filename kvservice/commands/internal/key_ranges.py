@@ -75,7 +75,7 @@ def prefix_end(prefix: bytes) -> bytes | None:
 
 
 @command.internal(
-    RANGE, 6, "readonly", level=2, counts_as=b"SCAN", needs_order=True, checked_as=CheckedAs("get", KEY_RANGE),
+    RANGE, 6, "readonly", counts_as=b"SCAN", needs_order=True, checked_as=CheckedAs("get", KEY_RANGE),
     slot_keys=of_range,
 )  # fmt: skip
 def read_range(context: Context, args: Args) -> Reply:
@@ -108,7 +108,7 @@ def read_range(context: Context, args: Args) -> Reply:
     return page
 
 
-@command.internal(IN_ORDER, 3, "write", level=2, checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range)
+@command.internal(IN_ORDER, 3, "write", checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range)
 def begin_order(context: Context, _args: Args) -> Reply:
     """Make this node sort its keys, if it has not yet. It does so in the background (slicing/key_orders)."""
     context.db.in_order()
@@ -116,16 +116,14 @@ def begin_order(context: Context, _args: Args) -> Reply:
     return OK
 
 
-@command.internal(
-    ORDERED, 3, "readonly", level=2, needs_order=True, checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range
-)
+@command.internal(ORDERED, 3, "readonly", needs_order=True, checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range)
 def confirm_ordered(_context: Context, _args: Args) -> Reply:
     """Return OK. Dispatch runs this only when the keys are sorted, or are few enough to sort at once."""
     return OK
 
 
 @command.internal(
-    DELETE_RANGE, 4, "write", level=2, counts_as=b"DEL", checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range
+    DELETE_RANGE, 4, "write", counts_as=b"DEL", checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range
 )
 def delete_range(context: Context, args: Args) -> Reply:
     """Remove the first keys of a range, or all of them, and return their number."""

@@ -32,7 +32,6 @@ from kvservice.protocol.table import Args, CheckedAs, KeySpec
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import at_home, with_home
 from kvservice.state_machine.tables.leases import Lease, LeaseTable
-from replication.feature_level import LEVEL_5
 
 GRANT: Final = b"REDAN.LEASE.GRANT"
 KEEP: Final = b"REDAN.LEASE.KEEP"
@@ -55,7 +54,7 @@ def live(context: Context, number: bytes) -> Lease:
 
 
 @command.internal(
-    GRANT, -2, "write", level=2, find_level=lambda args: LEVEL_5 if args[2:] else 0, checked_as=CheckedAs("set"),
+    GRANT, -2, "write", checked_as=CheckedAs("set"),
     slot_keys=at_home,
 )  # fmt: skip
 def grant(context: Context, args: Args) -> Reply:
@@ -63,7 +62,7 @@ def grant(context: Context, args: Args) -> Reply:
     return context.tables.of(LeaseTable).grant(int(args[1]), context.clock.stamp_ms, *map(bytes, args[2:])).number
 
 
-@command.internal(BORROW, 2, "write", level=LEVEL_5, slot_keys=at_home)
+@command.internal(BORROW, 2, "write", slot_keys=at_home)
 def borrow(context: Context, args: Args) -> Reply:
     """Mark a lease that has an owner as borrowed."""
     lease = live(context, args[1])
@@ -71,7 +70,7 @@ def borrow(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(ACCESS, 3, "readonly", level=LEVEL_5, slot_keys=at_home)
+@command.internal(ACCESS, 3, "readonly", slot_keys=at_home)
 def access(context: Context, args: Args) -> Reply:
     """Return a lease's owner, whether it is borrowed, whether it has locks, and its keys unless the user is the owner.
 
@@ -86,7 +85,7 @@ def access(context: Context, args: Args) -> Reply:
     return [lease.owner, int(lease.is_borrowed), int(table.locks.are_used_by(lease.number)), keys]
 
 
-@command.internal(KEEP, 2, "write", level=2, checked_as=CheckedAs("set"), slot_keys=at_home)
+@command.internal(KEEP, 2, "write", checked_as=CheckedAs("set"), slot_keys=at_home)
 def keep(context: Context, args: Args) -> Reply:
     """Renew a lease and the expiry times of its keys."""
     lease = live(context, args[1])
@@ -94,7 +93,7 @@ def keep(context: Context, args: Args) -> Reply:
     return lease.ttl_ms
 
 
-@command.internal(REVOKE, 2, "write", level=2, checked_as=CheckedAs("set"), slot_keys=at_home)
+@command.internal(REVOKE, 2, "write", checked_as=CheckedAs("set"), slot_keys=at_home)
 def revoke(context: Context, args: Args) -> Reply:
     """End a lease, and remove its keys."""
     lease, table = live(context, args[1]), context.tables.of(LeaseTable)
@@ -111,7 +110,7 @@ def revoke(context: Context, args: Args) -> Reply:
 
 
 @command.internal(
-    SET, -4, "write denyoom", level=2, counts_as=b"SET", positions=KeySpec(2, 2), group="string",
+    SET, -4, "write denyoom", counts_as=b"SET", positions=KeySpec(2, 2), group="string",
     checked_as=CheckedAs("set", KEY_AT), slot_keys=lambda args: with_home([args[KEY_AT]]),
 )  # fmt: skip
 def set_(context: Context, args: Args) -> Reply:
@@ -128,7 +127,7 @@ def set_(context: Context, args: Args) -> Reply:
     return reply
 
 
-@command.internal(PASSED, -2, "write", level=2)
+@command.internal(PASSED, -2, "write")
 def forget_passed(context: Context, args: Args) -> Reply:
     """Remove expired leases. Their keys have expired with them."""
     table, stamp_ms = context.tables.of(LeaseTable), context.clock.stamp_ms
@@ -138,7 +137,7 @@ def forget_passed(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(GET, 3, "readonly", level=2, checked_as=CheckedAs("get"), slot_keys=at_home)
+@command.internal(GET, 3, "readonly", checked_as=CheckedAs("get"), slot_keys=at_home)
 def get(context: Context, args: Args) -> Reply:
     """Return the remaining time and the TTL of a lease, and optionally its keys and locks."""
     lease, table = live(context, args[1]), context.tables.of(LeaseTable)
@@ -149,7 +148,7 @@ def get(context: Context, args: Args) -> Reply:
     return [*times, keys, [*table.locks.names_of(lease.number)]]
 
 
-@command.internal(LIST, 3, "readonly", level=2, checked_as=CheckedAs("get"), slot_keys=at_home)
+@command.internal(LIST, 3, "readonly", checked_as=CheckedAs("get"), slot_keys=at_home)
 def list_(context: Context, args: Args) -> Reply:
     """Return a page of lease numbers, in the order in which the leases were created."""
     leases = context.tables.of(LeaseTable).behind(int(args[1]))

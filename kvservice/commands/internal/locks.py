@@ -37,7 +37,7 @@ GET: Final = b"REDAN.LOCK.GET"
 command = CommandGroup()
 
 
-@command.internal(LOCK, 4, "write", level=2, checked_as=CheckedAs("set"), slot_keys=at_home)
+@command.internal(LOCK, 4, "write", checked_as=CheckedAs("set"), slot_keys=at_home)
 def lock(context: Context, args: Args) -> Reply:
     """Acquire a lock, or wait for it."""
     lease = live(context, args[2])
@@ -45,7 +45,7 @@ def lock(context: Context, args: Args) -> Reply:
     return WAITS if token is None else token
 
 
-@command.internal(LEAVE, 4, "write", level=2, slot_keys=at_home)
+@command.internal(LEAVE, 4, "write", slot_keys=at_home)
 def leave(context: Context, args: Args) -> Reply:
     """End a call's wait for a lock."""
     context.tables.of(LeaseTable).locks.leave(args[3], 0)
@@ -58,13 +58,13 @@ def _token_of(context: Context, name: bytes, lease: int) -> int:
     return held.token if held is not None and held.lease == lease else 0
 
 
-@command.internal(UNLOCK, 3, "write", level=2, checked_as=CheckedAs("set"), slot_keys=at_home)
+@command.internal(UNLOCK, 3, "write", checked_as=CheckedAs("set"), slot_keys=at_home)
 def unlock(context: Context, args: Args) -> Reply:
     """Release a lock."""
     return int(context.tables.of(LeaseTable).unlock(int(args[2]), args[1], context.clock.stamp_ms))
 
 
-@command.internal(GET, 2, "readonly", level=2, checked_as=CheckedAs("get"), slot_keys=at_home)
+@command.internal(GET, 2, "readonly", checked_as=CheckedAs("get"), slot_keys=at_home)
 def get(context: Context, args: Args) -> Reply:
     """Return the holder's lease, its token, and the number of waiting leases."""
     table = context.tables.of(LeaseTable)

@@ -25,12 +25,12 @@ from kvservice.keyspace.events import EVICTED
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args, no_keys
+from kvservice.state_machine.behaviour_levels import EVICTIONS_ARE_COUNTED
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.notifications import NotificationTable
-from replication.feature_level import LEVEL_5
 
 EXPIRE: Final = b"REDAN.EXPIRED"
 EVICT: Final = b"REDAN.EVICTED"
@@ -43,9 +43,7 @@ KEPT_MS: Final = 3_600_000
 command = CommandGroup()
 
 
-@command.internal(
-    EXPIRE, -2, "write", level=2, positions=ALL_KEYS, slot_keys=in_any_slots, changes=lambda args: args[1:]
-)
+@command.internal(EXPIRE, -2, "write", positions=ALL_KEYS, slot_keys=in_any_slots, changes=lambda args: args[1:])
 def _expired(context: Context, args: Args) -> Reply:
     db, stamp_ms = context.db, context.clock.expired_ms
     for key in args[1:]:
@@ -55,20 +53,18 @@ def _expired(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(EVICT, 2, "write", level=2, positions=ONE_KEY, slot_keys=in_any_slots, changes=lambda args: args[1:2])
+@command.internal(EVICT, 2, "write", positions=ONE_KEY, slot_keys=in_any_slots, changes=lambda args: args[1:2])
 def _evicted(context: Context, args: Args) -> Reply:
     if not context.db.delete(args[1]):
         return 0
-    if context.tables.level >= LEVEL_5:
+    if context.tables.level >= EVICTIONS_ARE_COUNTED:
         context.tables.of(ImportTable).evicted += 1
     if context.on_event is not None:
         context.on_event(EVICTED, b"evicted", args[1])
     return 1
 
 
-@command.internal(
-    EVICT_IF, 4, "write", level=3, positions=ONE_KEY, slot_keys=in_any_slots, changes=lambda args: args[1:2]
-)
+@command.internal(EVICT_IF, 4, "write", positions=ONE_KEY, slot_keys=in_any_slots, changes=lambda args: args[1:2])
 def _evicted_if(context: Context, args: Args) -> Reply:
     _, key, among, settings_digest = args
     if int(settings_digest) != context.tables.of(ClusterSettings).digest:
@@ -78,14 +74,14 @@ def _evicted_if(context: Context, args: Args) -> Reply:
     return _evicted(context, args)
 
 
-@command.internal(WATCH, 1, "write", level=2, changes=no_keys)
+@command.internal(WATCH, 1, "write", changes=no_keys)
 def _watched(context: Context, _args: Args) -> Reply:
     stamp_ms = context.clock.stamp_ms
     context.tables.of(NotificationTable).watch(stamp_ms, stamp_ms)
     return OK
 
 
-@command.internal(UNWATCH, 1, "write", level=2)
+@command.internal(UNWATCH, 1, "write")
 def _unwatched(context: Context, _args: Args) -> Reply:
     table, stamp_ms = context.tables.of(NotificationTable), context.clock.stamp_ms
     if is_unwatched(table, stamp_ms):

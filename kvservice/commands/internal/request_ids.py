@@ -27,6 +27,7 @@ from kvservice.errors import NotAppliedError, NotWithShards, RequestError, Scrip
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, leaf, no_keys
+from kvservice.state_machine.behaviour_levels import RETRIED_READS_SKIP_DIGEST
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import Uncounted
 from kvservice.state_machine.tables.request_ids import (
@@ -38,7 +39,6 @@ from kvservice.state_machine.tables.request_ids import (
 )
 from kvservice.state_machine.tables.retries import is_retry
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import LEVEL_4
 
 _NAMES: Final = Variants(b"REDAN.ONCE")
 ONCE: Final = _NAMES.writing
@@ -85,7 +85,7 @@ def without_owner(args: Args) -> Args:
     return args[:2] if args[0] == GRANT else args
 
 
-@command.internal(ANSWER, -4, "write", level=2, changes_only_tables=True, changes=no_keys)
+@command.internal(ANSWER, -4, "write", changes_only_tables=True, changes=no_keys)
 def remember(context: Context, args: Args) -> Reply:
     """Remember the reply of a command that has run Lua."""
     context.request_ids.remember_encoded(bytes(args[1]), bytes(args[2]), bytes(args[3]), *map(int, args[4:]))
@@ -136,7 +136,8 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         spec, command = inner(args)
         request_id, arguments = args[1], _digest(context, spec, command)
         if (first := context.request_ids.first_reply(request_id, arguments)) is not None:
-            return _for_digest(spec, first[0]) if context.tables.level >= LEVEL_4 else first[0]
+            is_digested = context.tables.level >= RETRIED_READS_SKIP_DIGEST
+            return _for_digest(spec, first[0]) if is_digested else first[0]
         # The reply becomes part of the state, so every node must build it, even if no client waits for it.
         budget = context.replies
         left, budget.left = budget.left, max(budget.bytes_max, MEASURED_BYTES_MAX)

@@ -26,7 +26,7 @@ VOTER_MEMORY: Final = b"REDAN.VOTER.MEMORY"
 command = CommandGroup()
 
 
-@command.internal(CHANGE, -3, "write", level=2)
+@command.internal(CHANGE, -3, "write")
 def _change(context: Context, args: Args) -> Reply:
     check_is_home(context)
     words = args[1:]

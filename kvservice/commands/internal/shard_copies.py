@@ -41,7 +41,7 @@ def restored_id(cluster_id: str, seed: bytes) -> str:
     return sha256(b"%b %b" % (cluster_id.encode(), seed)).hexdigest()[: len(cluster_id)]
 
 
-@command.internal(HOLD, 4, "write", level=3, checked_as=CheckedAs("restore", EVERY_KEY))
+@command.internal(HOLD, 4, "write", checked_as=CheckedAs("restore", EVERY_KEY))
 def _hold(context: Context, args: Args) -> Reply:
     table, now_ms = context.tables.of(ShardTable), context.clock.stamp_ms
     plan, holder, duration_ms = table.plan, args[2].decode(), int(args[3])
@@ -59,7 +59,7 @@ def _hold(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(RESTORED, 2, "write", level=3)
+@command.internal(RESTORED, 2, "write")
 def _restored(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     if (plan := table.plan) is None:
@@ -76,7 +76,7 @@ def _restored(context: Context, args: Args) -> Reply:
 
 
 # A shard refuses all other commands until it is adopted, hence "loading".
-@command.internal(ADOPT, -1, "write loading", level=3)
+@command.internal(ADOPT, -1, "write loading")
 def _adopt(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     if len(args) > 1:

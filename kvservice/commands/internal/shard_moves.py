@@ -50,14 +50,14 @@ LONG: Final = 1 << 30
 command = CommandGroup()
 
 
-@command.internal(ASK, 1, "write", level=3)
+@command.internal(ASK, 1, "write")
 def _ask(context: Context, _args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     goal_version = 0 if table.plan is None else table.plan.goal_version
     return [table.number, goal_version, context.tables.level, int(table.has_slots), context.clock.stamp_ms]
 
 
-@command.internal(GIVE, -5, "write", level=3, with_table=True)
+@command.internal(GIVE, -5, "write", with_table=True)
 def _give(commands: CommandTable, context: Context, args: Args) -> Reply:
     table, target, slots = context.tables.of(ShardTable), int(args[1]), unpack_slots(args[4])
     plan, owned = table.plan, table.owned
@@ -102,7 +102,7 @@ def _checksum_of(chunks: Sequence[bytes]) -> bytes:
     return checksum.digest()
 
 
-@command.internal(PART, 10, "write", level=3)
+@command.internal(PART, 10, "write")
 def _part(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     if table.plan is None or table.number != int(args[2]):
@@ -134,7 +134,7 @@ def _add_part(context: Context, table: ShardTable, args: Args) -> bytes:
     return TAKEN
 
 
-@command.internal(FORGET, 4, "write", level=3)
+@command.internal(FORGET, 4, "write")
 def _forget(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     parcel = table.outbox

@@ -63,7 +63,7 @@ NOT_PREPARED: Final = "the cluster is not prepared for shards; run `redan ctl sh
 command = CommandGroup()
 
 
-@command.internal(PREPARE, -2, "write", level=3)
+@command.internal(PREPARE, -2, "write")
 def _prepare(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     if table.plan is not None:
@@ -77,7 +77,7 @@ def _prepare(context: Context, args: Args) -> Reply:
     return first
 
 
-@command.internal(UNPREPARE, 1, "write", level=3)
+@command.internal(UNPREPARE, 1, "write")
 def _unprepare(context: Context, _args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     if table.plan is not None:
@@ -88,12 +88,12 @@ def _unprepare(context: Context, _args: Args) -> Reply:
     return 0
 
 
-@command.internal(REGISTER, -3, "write", level=3)
+@command.internal(REGISTER, -3, "write")
 def _register(context: Context, args: Args) -> Reply:
     return _add_shard(context.tables.of(ShardTable), args[1:], owners=(ShardState.ACTIVE, ShardState.LEAVING))
 
 
-@command.internal(REPLACE, -4, "write", level=3)
+@command.internal(REPLACE, -4, "write")
 def _replace(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     if int(args[1]) != _plan_at_home(table).goal_version:
@@ -125,7 +125,7 @@ def _add_shard(table: ShardTable, words: Args, owners: tuple[ShardState, ...]) -
     return _write(table, plan, shards=tuple(shards))
 
 
-@command.internal(GOAL, -4, "write", level=3)
+@command.internal(GOAL, -4, "write")
 def _goal(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     plan = _plan_at_home(table)
@@ -149,7 +149,7 @@ def _goal(context: Context, args: Args) -> Reply:
     return _write(table, plan, shards=shards, goal=goal, goal_version=plan.version + 1, is_done=False)
 
 
-@command.internal(DONE, 2, "write", level=3)
+@command.internal(DONE, 2, "write")
 def _done(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     plan = _plan_at_home(table)
@@ -159,13 +159,13 @@ def _done(context: Context, args: Args) -> Reply:
     return _write(table, plan, shards=tuple(shards), is_done=True)
 
 
-@command.internal(VERSION, 1, "readonly", level=3)
+@command.internal(VERSION, 1, "readonly")
 def _version(context: Context, _args: Args) -> Reply:
     plan = context.tables.of(ShardTable).plan
     return 0 if plan is None else plan.version
 
 
-@command.internal(SETTLED, 1, "readonly", level=3)
+@command.internal(SETTLED, 1, "readonly")
 def _settled(context: Context, _args: Args) -> Reply:
     return int(context.tables.of(ShardTable).is_at_goal)
 
@@ -178,7 +178,7 @@ def copy_of(tables: StateTables) -> tuple[bytes, bytes]:
 
 
 # A new shard refuses all other commands until this one has run, hence "loading".
-@command.internal(COPY, -3, "write loading", level=3)
+@command.internal(COPY, -3, "write loading")
 def _copy(context: Context, args: Args) -> Reply:
     table, number, plan = context.tables.of(ShardTable), int(args[1]), Plan.decode(args[2])
     if number == HOME or (table.plan is not None and number != table.number):
@@ -197,7 +197,7 @@ def _copy(context: Context, args: Args) -> Reply:
     return plan.version
 
 
-@command.internal(READ, 1, "readonly", level=3)
+@command.internal(READ, 1, "readonly")
 def _read(context: Context, _args: Args) -> Reply:
     plan = context.tables.of(ShardTable).plan
     return None if plan is None else plan.encode()

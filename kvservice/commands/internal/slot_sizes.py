@@ -28,7 +28,7 @@ MEASURED_KEYS_MAX: Final = 20_000
 command = CommandGroup()
 
 
-@command.internal(SIZES, 2, "readonly", level=3)
+@command.internal(SIZES, 2, "readonly")
 def _sizes(context: Context, args: Args) -> Reply:
     first = int(args[1])
     databases = [database for database in context.databases if database.key_count]

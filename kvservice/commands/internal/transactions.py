@@ -25,9 +25,9 @@ from kvservice.commands.base.nested import Several, Variants, commands_from, tra
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, no_keys
+from kvservice.state_machine.behaviour_levels import UNWATCH_TAKES_DUPLICATES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.watched_keys import WatchTable
-from replication.feature_level import LEVEL_4
 
 EXEC: Final = Variants(b"REDAN.EXEC")
 WATCH: Final = b"REDAN.WATCH"
@@ -109,9 +109,7 @@ def _as_watch(args: Args) -> list[Args]:
     return [[b"WATCH", *args[2:]]]
 
 
-@command.internal(
-    WATCH, -3, "write", level=2, counts_as=b"WATCH", positions=KeySpec(2, -1), shown_as=_as_watch, changes=no_keys
-)
+@command.internal(WATCH, -3, "write", counts_as=b"WATCH", positions=KeySpec(2, -1), shown_as=_as_watch, changes=no_keys)
 def watch(context: Context, args: Args) -> Reply:
     """Watch keys of the database."""
     context.tables.of(WatchTable).watch(args[1], context.db, args[2:])
@@ -119,21 +117,22 @@ def watch(context: Context, args: Args) -> Reply:
 
 
 @command.internal(
-    WATCH_MORE, -3, "write", level=3, counts_as=b"WATCH", positions=KeySpec(2, -1), shown_as=_as_watch, changes=no_keys
+    WATCH_MORE, -3, "write", counts_as=b"WATCH", positions=KeySpec(2, -1), shown_as=_as_watch, changes=no_keys
 )
 def watch_more(context: Context, args: Args) -> Reply:
     """Add keys to a watch. A dropped watch stays dropped, so its EXEC fails: its keys may have changed."""
     return watch(context, args) if args[1] in context.tables.of(WatchTable) else OK
 
 
-@command.internal(UNWATCH, -2, "write", level=2, changes_only_tables=True, changes=no_keys)
+@command.internal(UNWATCH, -2, "write", changes_only_tables=True, changes=no_keys)
 def unwatch(context: Context, args: Args) -> Reply:
     """End watches."""
-    context.tables.of(WatchTable).forget(dict.fromkeys(args[1:]) if context.tables.level >= LEVEL_4 else args[1:])
+    names = dict.fromkeys(args[1:]) if context.tables.level >= UNWATCH_TAKES_DUPLICATES else args[1:]
+    context.tables.of(WatchTable).forget(names)
     return OK
 
 
-@command.internal(UNWATCH_ALL, 3, "write", level=2, changes=no_keys)
+@command.internal(UNWATCH_ALL, 3, "write", changes=no_keys)
 def unwatch_all(context: Context, args: Args) -> Reply:
     """End the watches of a node, except those of its current process."""
     context.tables.of(WatchTable).forget_others(args[1], args[2])

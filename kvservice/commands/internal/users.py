@@ -31,7 +31,7 @@ IF_NEW: Final = b"IFNEW"
 command = CommandGroup()
 
 
-@command.internal(USER, 4, "write", level=2)
+@command.internal(USER, 4, "write")
 def _user(context: Context, args: Args) -> Reply:
     check_is_home(context)
     is_changed = context.tables.of(UserTable).replace(*map(bytes, args[1:]))
@@ -49,7 +49,7 @@ def _default_user(context: Context, args: Args) -> Reply:
     return int(is_changed)
 
 
-@command.internal(USERS, -2, "write", level=2)
+@command.internal(USERS, -2, "write")
 def _users(context: Context, args: Args) -> Reply:
     check_is_home(context)
     table = context.tables.of(UserTable)

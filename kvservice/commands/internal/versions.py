@@ -27,7 +27,6 @@ from kvservice.state_machine.tables.versions import RENEWED_MS, KeyVersion, Vers
 
 LOOK: Final = b"REDAN.VERSION"
 GIVE: Final = b"REDAN.VERSION.GIVE"
-LEVEL: Final = 2
 NO_KEY: Final = 0
 NO_TYPE: Final = b"none"
 
@@ -54,7 +53,7 @@ def has_version(context: Context, key: bytes, version: int) -> bool:
 
 
 @command.internal(
-    LOOK, 2, "readonly", level=LEVEL, positions=ONE_KEY, checked_as=CheckedAs("get", 1), changes=no_keys,
+    LOOK, 2, "readonly", positions=ONE_KEY, checked_as=CheckedAs("get", 1), changes=no_keys,
     shows_time=True,
 )  # fmt: skip
 def look(context: Context, args: Args) -> Reply:
@@ -67,9 +66,7 @@ def look(context: Context, args: Args) -> Reply:
     return [noted.version if noted is not None and is_kept else None, type_of(value).type_name]
 
 
-@command.internal(
-    GIVE, 2, "write", level=LEVEL, positions=ONE_KEY, checked_as=CheckedAs("get", 1), changes=lambda args: args[1:2]
-)
+@command.internal(GIVE, 2, "write", positions=ONE_KEY, checked_as=CheckedAs("get", 1), changes=lambda args: args[1:2])
 def give(context: Context, args: Args) -> Reply:
     """Return a key's version, assigning one if needed, and the key's type."""
     assert context.applying, "versions are not given beside scripts"

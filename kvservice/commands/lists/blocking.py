@@ -52,7 +52,7 @@ def _unpopped(left: bool) -> Callable[[Context, Args, Reply], None]:
 
 
 @command(
-    "blpop key:0+ timeout:double", "write blocking", keys="RW access delete", since="2.0.0", level=2,
+    "blpop key:0+ timeout:double", "write blocking", keys="RW access delete", since="2.0.0",
     complexity=_OF_KEYS, blocking=Blocking(b"list", _last_timeout_ms, _all_but_last, _unpopped(left=True)),
 )  # fmt: skip
 def blpop(ctx: Context, args: Args) -> Reply:
@@ -61,7 +61,7 @@ def blpop(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "brpop key:0+ timeout:double", "write blocking", keys="RW access delete", since="2.0.0", level=2,
+    "brpop key:0+ timeout:double", "write blocking", keys="RW access delete", since="2.0.0",
     complexity=_OF_KEYS, blocking=Blocking(b"list", _last_timeout_ms, _all_but_last, _unpopped(left=False)),
 )  # fmt: skip
 def brpop(ctx: Context, args: Args) -> Reply:
@@ -84,7 +84,7 @@ def _unmoved(ctx: Context, args: Args, reply: Reply) -> None:
 
 @command(
     "blmove source:0 destination:1 wherefrom<LEFT | RIGHT> whereto<LEFT | RIGHT> timeout:double", _MOVE,
-    keys="RW access delete, RW insert", since="6.2.0", level=2,
+    keys="RW access delete, RW insert", since="6.2.0",
     blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved),
 )  # fmt: skip
 def blmove(ctx: Context, args: Args) -> Reply:
@@ -96,7 +96,7 @@ def blmove(ctx: Context, args: Args) -> Reply:
 
 @command(
     "brpoplpush source:0 destination:1 timeout:double", _MOVE, keys="RW access delete, RW insert", since="2.2.0",
-    level=2, blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved),
+    blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved),
 )  # fmt: skip
 def brpoplpush(ctx: Context, args: Args) -> Reply:
     """Moves the last element of a list to another, or blocks until there is one."""
@@ -119,7 +119,7 @@ def _all_unpopped(ctx: Context, args: Args, reply: Reply) -> None:
 
 @command(
     "blmpop timeout:double numkeys:integer key:0+ where<LEFT | RIGHT> [COUNT=count:integer]", "write blocking",
-    keys="RW access delete", since="7.0.0", level=2,
+    keys="RW access delete", since="7.0.0",
     complexity="O(N+M) where N is the number of keys named and M the number of elements popped",
     blocking=Blocking(b"list", _first_timeout_ms, _keys_of_many, _all_unpopped),
 )  # fmt: skip

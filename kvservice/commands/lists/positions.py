@@ -53,7 +53,7 @@ def signed(text: bytes) -> int:
 
 
 @command(
-    "lrange key:0 start:integer stop:integer", "readonly", keys="RO access", since="1.0.0", level=2,
+    "lrange key:0 start:integer stop:integer", "readonly", keys="RO access", since="1.0.0",
     complexity="O(S+N) where S is how far the first element is from an end and N the number of elements returned",
     sliced=True,
 )  # fmt: skip
@@ -74,7 +74,7 @@ def _range_later(items: List, first: int, count: int) -> Reply:
 
 
 @command(
-    "ltrim key:0 start:integer stop:integer", "write", keys="RW delete", since="1.0.0", level=2,
+    "ltrim key:0 start:integer stop:integer", "write", keys="RW delete", since="1.0.0",
     complexity="O(N) where N is the number of elements removed",
 )  # fmt: skip
 def ltrim(ctx: Context, args: Args) -> Reply:
@@ -95,7 +95,7 @@ def ltrim(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command("lindex key:0 index:integer", "readonly", keys="RO access", since="1.0.0", level=2, complexity=_OF_WAY)
+@command("lindex key:0 index:integer", "readonly", keys="RO access", since="1.0.0", complexity=_OF_WAY)
 def lindex(ctx: Context, args: Args) -> Reply:
     """Returns the element of a list at an index."""
     items = read(ctx, args[1], List)
@@ -106,9 +106,7 @@ def lindex(ctx: Context, args: Args) -> Reply:
     return items.at(position) if 0 <= position < len(items) else None
 
 
-@command(
-    "lset key:0 index:integer element", "write denyoom", keys="RW update", since="1.0.0", level=2, complexity=_OF_WAY
-)
+@command("lset key:0 index:integer element", "write denyoom", keys="RW update", since="1.0.0", complexity=_OF_WAY)
 def lset(ctx: Context, args: Args) -> Reply:
     """Replaces the element of a list at an index."""
     key = args[1]
@@ -131,7 +129,7 @@ def lset(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "linsert key:0 where<BEFORE | AFTER> pivot element", "write denyoom", keys="RW insert", since="2.2.0", level=2,
+    "linsert key:0 where<BEFORE | AFTER> pivot element", "write denyoom", keys="RW insert", since="2.2.0",
     complexity=_OF_WAY,
 )  # fmt: skip
 def linsert(ctx: Context, args: Args) -> Reply:
@@ -155,7 +153,7 @@ def linsert(ctx: Context, args: Args) -> Reply:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("lrem key:0 count:integer element", "write", keys="RW delete", since="1.0.0", level=2, complexity=_OF_LIST)
+@command("lrem key:0 count:integer element", "write", keys="RW delete", since="1.0.0", complexity=_OF_LIST)
 def lrem(ctx: Context, args: Args) -> Reply:
     """Removes the elements of a list that equal a value."""
     key, count = args[1], signed(args[2])
@@ -175,7 +173,7 @@ def lrem(ctx: Context, args: Args) -> Reply:
 
 @command(
     "lpos key:0 element [RANK=rank:integer] [COUNT=num-matches:integer] [MAXLEN=len:integer]", "readonly",
-    keys="RO access", since="6.0.6", level=2, complexity=_OF_LIST,
+    keys="RO access", since="6.0.6", complexity=_OF_LIST,
 )  # fmt: skip
 def lpos(ctx: Context, args: Args) -> Reply:
     """Returns the indexes at which a list has a value."""

@@ -106,26 +106,26 @@ def _put(ctx: Context, key: bytes, text: bytes, left: bool) -> None:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("lpush key:0 element+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_PUSHED)
+@command("lpush key:0 element+", "write denyoom fast", keys="RW insert", since="1.0.0", complexity=_OF_PUSHED)
 def lpush(ctx: Context, args: Args) -> Reply:
     """Adds elements at the head of a list."""
     return pushed(ctx, args[1], args[2:], left=True)
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("rpush key:0 element+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_PUSHED)
+@command("rpush key:0 element+", "write denyoom fast", keys="RW insert", since="1.0.0", complexity=_OF_PUSHED)
 def rpush(ctx: Context, args: Args) -> Reply:
     """Adds elements at the tail of a list."""
     return pushed(ctx, args[1], args[2:], left=False)
 
 
-@command("lpushx key:0 element+", "write denyoom fast", keys="RW insert", since="2.2.0", level=2, complexity=_OF_PUSHED)
+@command("lpushx key:0 element+", "write denyoom fast", keys="RW insert", since="2.2.0", complexity=_OF_PUSHED)
 def lpushx(ctx: Context, args: Args) -> Reply:
     """Adds elements at the head of a list, if it exists."""
     return 0 if found(ctx, args[1], List) is None else lpush(ctx, args)
 
 
-@command("rpushx key:0 element+", "write denyoom fast", keys="RW insert", since="2.2.0", level=2, complexity=_OF_PUSHED)
+@command("rpushx key:0 element+", "write denyoom fast", keys="RW insert", since="2.2.0", complexity=_OF_PUSHED)
 def rpushx(ctx: Context, args: Args) -> Reply:
     """Adds elements at the tail of a list, if it exists."""
     return 0 if found(ctx, args[1], List) is None else rpush(ctx, args)
@@ -144,7 +144,7 @@ def _pop(ctx: Context, args: Args, command: str, left: bool) -> Reply:
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "lpop key:0 [count:integer@6.2.0]", "write fast", keys="RW access delete", since="1.0.0", level=2,
+    "lpop key:0 [count:integer@6.2.0]", "write fast", keys="RW access delete", since="1.0.0",
     complexity=_OF_POPPED,
 )  # fmt: skip
 def lpop(ctx: Context, args: Args) -> Reply:
@@ -154,7 +154,7 @@ def lpop(ctx: Context, args: Args) -> Reply:
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "rpop key:0 [count:integer@6.2.0]", "write fast", keys="RW access delete", since="1.0.0", level=2,
+    "rpop key:0 [count:integer@6.2.0]", "write fast", keys="RW access delete", since="1.0.0",
     complexity=_OF_POPPED,
 )  # fmt: skip
 def rpop(ctx: Context, args: Args) -> Reply:
@@ -196,7 +196,7 @@ def popped_from_first(ctx: Context, pop: ManyPop) -> Reply:
 
 @command(
     "lmpop numkeys:integer key:0+ where<LEFT | RIGHT> [COUNT=count:integer]", "write", keys="RW access delete",
-    since="7.0.0", level=2, complexity="O(N+M) where N is the number of keys named and M the number of elements popped",
+    since="7.0.0", complexity="O(N+M) where N is the number of keys named and M the number of elements popped",
 )  # fmt: skip
 def lmpop(ctx: Context, args: Args) -> Reply:
     """Pops elements from the first of several lists that is not empty."""
@@ -205,7 +205,7 @@ def lmpop(ctx: Context, args: Args) -> Reply:
 
 @command(
     "lmove source:0 destination:1 wherefrom<LEFT | RIGHT> whereto<LEFT | RIGHT>", "write denyoom",
-    keys="RW access delete, RW insert", since="6.2.0", level=2,
+    keys="RW access delete, RW insert", since="6.2.0",
 )  # fmt: skip
 def lmove(ctx: Context, args: Args) -> Reply:
     """Moves an element from one list to another."""
@@ -213,16 +213,14 @@ def lmove(ctx: Context, args: Args) -> Reply:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command(
-    "rpoplpush source:0 destination:1", "write denyoom", keys="RW access delete, RW insert", since="1.2.0", level=2
-)
+@command("rpoplpush source:0 destination:1", "write denyoom", keys="RW access delete, RW insert", since="1.2.0")
 def rpoplpush(ctx: Context, args: Args) -> Reply:
     """Moves the last element of a list to the head of another."""
     return moved(ctx, args[1], args[2], from_left=False, to_left=True)
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("llen key:0", "readonly fast", keys="RO", since="1.0.0", level=2)
+@command("llen key:0", "readonly fast", keys="RO", since="1.0.0")
 def llen(ctx: Context, args: Args) -> Reply:
     """Counts the elements of a list."""
     items = read(ctx, args[1], List)

@@ -27,19 +27,20 @@ from kvservice.commands.scripting.scripts import (
     key_count_of,
     kill,
 )
-from kvservice.commands.scripting.shebang import check_level, library_name
+from kvservice.commands.scripting.shebang import library_name
 from kvservice.errors import RequestError
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status
 from kvservice.protocol.table import Args, Handler, Plane
 from kvservice.rdb.file import skip_string, string_bytes
 from kvservice.rdb.strings import BadPayload, encoded_string, string_at
+from kvservice.state_machine.behaviour_levels import FUNCTION_FLUSH_CHECKS_ARITY
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import check_no_moves
 from kvservice.state_machine.tables.functions import Library
 from kvservice.state_machine.tables.libraries import KeptLibrary, Libraries, record_of
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import LEVEL_3, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 
 KEEP: Final = b"REDAN.LIBRARY.KEEP"
 FLAG_ORDER: Final = ("no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys")
@@ -107,7 +108,7 @@ def _kept(source: bytes, library: Library) -> Args:
     return [KEEP, *record_of(source, library)]
 
 
-@command.internal(KEEP, -6, "write", level=2, changes_only_tables=True)
+@command.internal(KEEP, -6, "write", changes_only_tables=True)
 def keep(ctx: Context, args: Args) -> Reply:
     """Add a library to the replicated state."""
     ctx.tables.of(Libraries).keep(args[1:])
@@ -118,7 +119,7 @@ command.container("function", "Commands that manage libraries of functions.", HE
 
 
 @command(
-    "function|delete library-name", "write noscript", since="7.0.0", level=2,
+    "function|delete library-name", "write noscript", since="7.0.0",
     tips="request_policy:all_shards response_policy:all_succeeded",
 )  # fmt: skip
 def delete(ctx: Context, args: Args) -> Reply:
@@ -130,7 +131,7 @@ def delete(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "function|dump", "noscript", since="7.0.0", level=2, complexity=OF_LIBRARIES, access="readonly",
+    "function|dump", "noscript", since="7.0.0", complexity=OF_LIBRARIES, access="readonly",
     reads_node_state=True,  # a member of 0.6.0 may not compress
 )  # fmt: skip
 def dump(ctx: Context, _args: Args) -> Reply:
@@ -140,12 +141,12 @@ def dump(ctx: Context, _args: Args) -> Reply:
 
 
 @command(
-    "function|flush [async<ASYNC | SYNC>]", "write noscript", since="7.0.0", level=2, complexity=OF_LIBRARIES,
+    "function|flush [async<ASYNC | SYNC>]", "write noscript", since="7.0.0", complexity=OF_LIBRARIES,
     tips="request_policy:all_shards response_policy:all_succeeded",
 )  # fmt: skip
 def flush(ctx: Context, args: Args) -> Reply:
     """Removes all libraries."""
-    if len(args) > 3 and ctx.tables.level >= LEVEL_3:
+    if len(args) > 3 and ctx.tables.level >= FUNCTION_FLUSH_CHECKS_ARITY:
         raise _too_many_arguments(args)
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
         raise RequestError("FUNCTION FLUSH only supports SYNC|ASYNC option")
@@ -162,7 +163,7 @@ command.add(
 
 
 @command(
-    "function|list [LIBRARYNAME=library-name-pattern] [WITHCODE]", "noscript", since="7.0.0", level=2,
+    "function|list [LIBRARYNAME=library-name-pattern] [WITHCODE]", "noscript", since="7.0.0",
     complexity=OF_LIBRARIES, tips="nondeterministic_output_order", access="readonly",
 )  # fmt: skip
 def list_(ctx: Context, args: Args) -> Reply:
@@ -188,7 +189,7 @@ def list_(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "function|load [REPLACE] function-code", "write denyoom noscript", since="7.0.0", level=2,
+    "function|load [REPLACE] function-code", "write denyoom noscript", since="7.0.0",
     tips="request_policy:all_shards response_policy:all_succeeded", is_script=True,
 )  # fmt: skip
 def load(ctx: Context, args: Args) -> Work:
@@ -201,7 +202,6 @@ def load(ctx: Context, args: Args) -> Work:
         replaces = True
     source = bytes(args[-1])
     name = library_name(source)
-    check_level(source, ctx.tables.level)
     if not replaces and ctx.tables.of(Libraries).has(name):
         raise RequestError(f"Library '{name.decode()}' already exists")
 
@@ -214,8 +214,7 @@ def load(ctx: Context, args: Args) -> Work:
             return ErrorReply(error), []
         return name, [_kept(source, answer[0])]
 
-    job = Job.LOAD if ctx.tables.level >= LEVEL_3 else Job.RESTORE
-    return Work(libraries=[source], job=job, settle=settle)
+    return Work(libraries=[source], job=Job.LOAD, settle=settle)
 
 
 def _described(kept: KeptLibrary, with_code: bool) -> Reply:
@@ -233,7 +232,7 @@ def _described(kept: KeptLibrary, with_code: bool) -> Reply:
 
 def sources_of(payload: bytes, level: int = NEWEST_LEVEL) -> list[bytes]:
     """Return the sources of the libraries in a payload. Raise RequestError."""
-    body = body_of_payload(payload, max(level, LEVEL_3))
+    body = body_of_payload(payload, level)
     sources: list[bytes] = []
     at = 0
     bytes_left = max(SOURCES_BYTES_MAX, len(body))
@@ -256,7 +255,7 @@ def sources_of(payload: bytes, level: int = NEWEST_LEVEL) -> list[bytes]:
 
 @command(
     "function|restore serialized-value [policy<FLUSH | APPEND | REPLACE>]", "write denyoom noscript", since="7.0.0",
-    level=2, complexity=OF_LIBRARIES, tips="request_policy:all_shards response_policy:all_succeeded", is_script=True,
+    complexity=OF_LIBRARIES, tips="request_policy:all_shards response_policy:all_succeeded", is_script=True,
 )  # fmt: skip
 def restore(ctx: Context, args: Args) -> Work:
     """Loads libraries from the output of FUNCTION DUMP."""
@@ -267,8 +266,6 @@ def restore(ctx: Context, args: Args) -> Work:
         raise RequestError("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
     _check_no_moves(ctx)
     sources = sources_of(args[2], ctx.tables.level)
-    for source in sources:
-        check_level(source, ctx.tables.level)
 
     def settle(answer: list[Library] | ErrorReply) -> tuple[Reply, list[Args]]:
         if isinstance(answer, ErrorReply):
@@ -316,9 +313,9 @@ def stats(call: Any, args: Args) -> Reply | Pending:
 
 command.add(
     _call_function(False), "fcall function numkeys:integer [key:0+] [arg+]", SCRIPT_FLAGS, keys="RW access update",
-    since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True, summary="Calls a function.",
+    since="7.0.0", complexity=OF_SCRIPT, is_script=True, summary="Calls a function.",
 )  # fmt: skip
 command.add(
     _call_function(True), "fcall_ro function numkeys:integer [key:0+] [arg+]", READONLY_SCRIPT_FLAGS, keys="RO access",
-    since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True, summary="Calls a read-only function.",
+    since="7.0.0", complexity=OF_SCRIPT, is_script=True, summary="Calls a read-only function.",
 )  # fmt: skip

@@ -9,16 +9,13 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from kvservice.errors import NewerVersionNeeded, RequestError
+from kvservice.errors import RequestError
 from kvservice.protocol.strict_parser import split_inline
-from replication.feature_level import LEVEL_3
 
 FLAGS: Final = frozenset({"no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"})
 _MARK: Final = b"#!"
 _LINE_BYTES_MAX: Final = 64 * 1024
 """As for an inline command: splitting a line with quotes does not pause."""
-_NEWER_FORM: Final = re.compile(rb"""#![^\n]*?(?:["']|\sflags=\s)""")
-"""A first line with quotes, or with an empty list of flags."""
 _NAME: Final = re.compile(rb"[A-Za-z0-9_]+")
 
 
@@ -61,12 +58,6 @@ def library_name(source: bytes) -> bytes:
     if engine[2:].lower() != b"lua":
         raise RequestError(f"Engine '{_printable(engine[2:])}' not found")
     return name
-
-
-def check_level(source: bytes, level: int) -> None:
-    """Raise NewerVersionNeeded if an earlier version, which may still become the leader, refuses a valid first line."""
-    if level < LEVEL_3 and _NEWER_FORM.match(source[: source.find(b"\n") + 1]):
-        raise NewerVersionNeeded
 
 
 def _words_of(source: bytes, if_unended: str, if_unbalanced: str) -> list[bytes]:

@@ -23,11 +23,11 @@ from kvservice.search.definitions import Definition, altered, parse_definition
 from kvservice.search.field_values import InvalidValueError, UnreadableError
 from kvservice.search.rows import Schema
 from kvservice.search.work import Work
+from kvservice.state_machine.behaviour_levels import INDEXES_SHARE_A_BUDGET
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.indexes import IndexTable, Meaning, Usage
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import Document, ExpiringHash, Hash, SortedSet
-from replication.feature_level import LEVEL_7
 
 USAGE_MAX: Final = Usage(fields=32_768, prefixes=8192, tokens=256 * 1024, encoded_bytes=8 << 20)
 """Bounds the memory that indexes take without any row, outside ``maxmemory``: about 3 KB for a field, and up to 300
@@ -81,7 +81,7 @@ def _check_new_name(name: bytes, count: int, count_max: int, plural: str) -> Non
 def _store(ctx: Context, name: bytes, meaning: Meaning) -> None:
     """Store a definition or an alias, if it keeps to the limits for all of them together."""
     table = ctx.tables.of(IndexTable)
-    if ctx.tables.level >= LEVEL_7:
+    if ctx.tables.level >= INDEXES_SHARE_A_BUDGET:
         _check_usage(table.usage_with(name, meaning))
     elif isinstance(meaning, Definition):
         _check_parsed_bytes((table.definitions | {name: meaning}).values())
@@ -123,7 +123,7 @@ def _check_overlap(table: IndexTable, added: tuple[bytes, ...]) -> None:
             raise RequestError(f"at most {OVERLAP_MAX} prefixes of indexes may match one key; use a narrower PREFIX")
 
 
-@command("ft.create index [option+] SCHEMA field field-option+", "write denyoom", since="8.0.0", level=6)
+@command("ft.create index [option+] SCHEMA field field-option+", "write denyoom", since="8.0.0")
 def create(ctx: Context, args: Args) -> Reply:
     """Creates an index on the hashes or documents whose keys have given prefixes."""
     name, scope = without_scope(args[1])
@@ -134,13 +134,13 @@ def create(ctx: Context, args: Args) -> Reply:
         raise SearchError("Cannot create index on db != 0")
     if table.find(name) is not None:
         raise SearchError("Index already exists")
-    count_max = INDEXES_MAX if ctx.tables.level >= LEVEL_7 else LEVEL_6_INDEXES_MAX
+    count_max = INDEXES_MAX if ctx.tables.level >= INDEXES_SHARE_A_BUDGET else LEVEL_6_INDEXES_MAX
     _check_new_name(name, len(table.definitions), count_max, "indexes")
     _store(ctx, name, _allowed(parse_definition(args[2:]), scope))
     return OK
 
 
-@command("ft.alter index SCHEMA ADD field+", "write denyoom", since="8.0.0", level=6)
+@command("ft.alter index SCHEMA ADD field+", "write denyoom", since="8.0.0")
 def alter(ctx: Context, args: Args) -> Reply:
     """Adds fields to an index, which every node then builds anew."""
     name, definition = find(ctx, *without_scope(args[1]))
@@ -149,7 +149,7 @@ def alter(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "ft.dropindex index [DD]", "write", since="8.0.0", level=6, categories="search dangerous",
+    "ft.dropindex index [DD]", "write", since="8.0.0", categories="search dangerous",
     complexity="O(N) with DD, where N is the number of keys",
 )  # fmt: skip
 def drop(ctx: Context, args: Args) -> Reply:
@@ -200,13 +200,13 @@ def _keys_in(db: Database, definition: Definition) -> list[bytes]:
     return keys
 
 
-@command("ft._list", "readonly", since="8.0.0", level=6)
+@command("ft._list", "readonly", since="8.0.0")
 def list_indexes(ctx: Context, _args: Args) -> Reply:
     """Returns the names of all indexes."""
     return SetReply(map(status_of, sorted(ctx.tables.of(IndexTable).definitions)))
 
 
-@command("ft.aliasadd alias index", "write denyoom", since="8.0.0", level=6)
+@command("ft.aliasadd alias index", "write denyoom", since="8.0.0")
 def add_alias(ctx: Context, args: Args) -> Reply:
     """Gives an index another name."""
     if without_scope(args[1])[0] in ctx.tables.of(IndexTable).aliases:
@@ -214,7 +214,7 @@ def add_alias(ctx: Context, args: Args) -> Reply:
     return update_alias(ctx, args)
 
 
-@command("ft.aliasupdate alias index", "write denyoom", since="8.0.0", level=6)
+@command("ft.aliasupdate alias index", "write denyoom", since="8.0.0")
 def update_alias(ctx: Context, args: Args) -> Reply:
     """Gives an index another name, and takes that name from the index that had it."""
     alias, scope = without_scope(args[1])
@@ -225,13 +225,13 @@ def update_alias(ctx: Context, args: Args) -> Reply:
     if alias in table.aliases:
         find(ctx, alias, scope)
     else:
-        count_max = ALIASES_MAX if ctx.tables.level >= LEVEL_7 else LEVEL_6_ALIASES_MAX
+        count_max = ALIASES_MAX if ctx.tables.level >= INDEXES_SHARE_A_BUDGET else LEVEL_6_ALIASES_MAX
         _check_new_name(alias, len(table.aliases), count_max, "aliases")
     _store(ctx, alias, name)
     return OK
 
 
-@command("ft.aliasdel alias", "write", since="8.0.0", level=6)
+@command("ft.aliasdel alias", "write", since="8.0.0")
 def delete_alias(ctx: Context, args: Args) -> Reply:
     """Removes an alias."""
     alias, scope = without_scope(args[1])

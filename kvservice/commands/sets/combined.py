@@ -153,14 +153,14 @@ def _gathered(combine: Combine, limits: EncodingLimits, reply: LongReply) -> Set
 
 command.add(
     answering(intersection, long_combined.intersection), "sinter key:0+", "readonly", keys="RO access", since="1.0.0",
-    level=2, complexity=_OF_SMALLEST, tips="nondeterministic_output_order", sliced=True,
+    complexity=_OF_SMALLEST, tips="nondeterministic_output_order", sliced=True,
     summary="Returns the intersection of sets.",
 )  # fmt: skip
 
 
 @command(
     "sintercard numkeys:integer key:0+ [LIMIT=limit:integer]", "readonly movablekeys", keys="RO access", since="7.0.0",
-    level=2, complexity=_OF_SMALLEST, sliced=True,
+    complexity=_OF_SMALLEST, sliced=True,
 )  # fmt: skip
 def sintercard(ctx: Context, args: Args) -> Reply:
     """Counts the members of the intersection of sets."""
@@ -183,25 +183,25 @@ def sintercard(ctx: Context, args: Args) -> Reply:
 
 command.add(
     storing(intersection, long_combined.intersection, b"sinterstore"), "sinterstore destination:0 key:1+",
-    "write denyoom", keys="RW update, RO access", since="1.0.0", level=2, complexity=_OF_SMALLEST,
+    "write denyoom", keys="RW update, RO access", since="1.0.0", complexity=_OF_SMALLEST,
     makes_collection=True, copies_to=0, summary="Stores the intersection of sets at a key.",
 )  # fmt: skip
 command.add(
-    answering(union, long_combined.union), "sunion key:0+", "readonly", keys="RO access", since="1.0.0", level=2,
+    answering(union, long_combined.union), "sunion key:0+", "readonly", keys="RO access", since="1.0.0",
     complexity=_OF_ALL, tips="nondeterministic_output_order", sliced=True, summary="Returns the union of sets.",
 )  # fmt: skip
 command.add(
     storing(union, long_combined.union, b"sunionstore"), "sunionstore destination:0 key:1+", "write denyoom",
-    keys="OW update, RO access", since="1.0.0", level=2, complexity=_OF_ALL, makes_collection=True, copies_to=0,
+    keys="OW update, RO access", since="1.0.0", complexity=_OF_ALL, makes_collection=True, copies_to=0,
     summary="Stores the union of sets at a key.",
 )  # fmt: skip
 command.add(
     answering(difference, long_combined.difference), "sdiff key:0+", "readonly", keys="RO access", since="1.0.0",
-    level=2, complexity=_OF_ALL, tips="nondeterministic_output_order", sliced=True,
+    complexity=_OF_ALL, tips="nondeterministic_output_order", sliced=True,
     summary="Returns the members of the first set that are in no other.",
 )  # fmt: skip
 command.add(
     storing(difference, long_combined.difference, b"sdiffstore"), "sdiffstore destination:0 key:1+", "write denyoom",
-    keys="OW update, RO access", since="1.0.0", level=2, complexity=_OF_ALL, makes_collection=True, copies_to=0,
+    keys="OW update, RO access", since="1.0.0", complexity=_OF_ALL, makes_collection=True, copies_to=0,
     summary="Stores the members of the first set that are in no other.",
 )  # fmt: skip

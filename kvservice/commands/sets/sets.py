@@ -35,7 +35,7 @@ command = CommandGroup("set")
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("sadd key:0 member+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_NAMED)
+@command("sadd key:0 member+", "write denyoom fast", keys="RW insert", since="1.0.0", complexity=_OF_NAMED)
 def sadd(ctx: Context, args: Args) -> Reply:
     """Adds members to a set."""
     members = opened(ctx, args[1], Set)
@@ -48,7 +48,7 @@ def sadd(ctx: Context, args: Args) -> Reply:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("srem key:0 member+", "write fast", keys="RW delete", since="1.0.0", level=2, complexity=_OF_NAMED)
+@command("srem key:0 member+", "write fast", keys="RW delete", since="1.0.0", complexity=_OF_NAMED)
 def srem(ctx: Context, args: Args) -> Reply:
     """Removes members of a set."""
     return _removed(ctx, args, b"srem")
@@ -64,13 +64,13 @@ def _removed(ctx: Context, args: Args, event: bytes) -> int:
     return removed
 
 
-@command.internal(POPPED, -3, "write", level=2, positions=ONE_KEY, changes=lambda args: args[1:2])
+@command.internal(POPPED, -3, "write", positions=ONE_KEY, changes=lambda args: args[1:2])
 def popped(ctx: Context, args: Args) -> Reply:
     """Remove the members that an SPOP has drawn."""
     return _removed(ctx, args, b"spop")
 
 
-@command.internal(DRAINED, 2, "write", level=2, positions=ONE_KEY, changes=lambda args: args[1:2])
+@command.internal(DRAINED, 2, "write", positions=ONE_KEY, changes=lambda args: args[1:2])
 def drain(ctx: Context, args: Args) -> Reply:
     """Remove all members for an SPOP; large sets are freed in slices."""
     key = args[1]
@@ -85,9 +85,7 @@ def drain(ctx: Context, args: Args) -> Reply:
     return len(members)
 
 
-@command(
-    "smove source:0 destination:1 member", "write fast", keys="RW access delete, RW insert", since="1.0.0", level=2
-)
+@command("smove source:0 destination:1 member", "write fast", keys="RW access delete, RW insert", since="1.0.0")
 def smove(ctx: Context, args: Args) -> Reply:
     """Moves a member to another set."""
     _, source, target, member = args
@@ -105,7 +103,7 @@ def smove(ctx: Context, args: Args) -> Reply:
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "spop key:0 [count:integer@3.2.0]", "write fast", keys="RW access delete", since="1.0.0", level=2,
+    "spop key:0 [count:integer@3.2.0]", "write fast", keys="RW access delete", since="1.0.0",
     complexity=_OF_ANSWERED, tips="nondeterministic_output",
 )  # fmt: skip
 def spop(ctx: Context, args: Args) -> Reply:
@@ -146,7 +144,7 @@ def _pop_several(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "srandmember key:0 [count:integer@2.6.0]", "readonly", keys="RO access", since="1.0.0", level=2,
+    "srandmember key:0 [count:integer@2.6.0]", "readonly", keys="RO access", since="1.0.0",
     reads_node_state=True,
     complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
@@ -169,14 +167,14 @@ def srandmember(ctx: Context, args: Args) -> Reply:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("scard key:0", "readonly fast", keys="RO", since="1.0.0", level=2)
+@command("scard key:0", "readonly fast", keys="RO", since="1.0.0")
 def scard(ctx: Context, args: Args) -> Reply:
     """Counts the members of a set."""
     members = read(ctx, args[1], Set)
     return 0 if members is None else len(members)
 
 
-@command("sismember key:0 member", "readonly fast", keys="RO", since="1.0.0", level=2)
+@command("sismember key:0 member", "readonly fast", keys="RO", since="1.0.0")
 def sismember(ctx: Context, args: Args) -> Reply:
     """Returns whether a set has a member."""
     members = read(ctx, args[1], Set)
@@ -184,7 +182,7 @@ def sismember(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "smismember key:0 member+", "readonly fast", keys="RO access", since="6.2.0", level=2, complexity=_OF_NAMED,
+    "smismember key:0 member+", "readonly fast", keys="RO access", since="6.2.0", complexity=_OF_NAMED,
     sliced=True,
 )  # fmt: skip
 def smismember(ctx: Context, args: Args) -> Reply:
@@ -198,7 +196,7 @@ def _which_of(members: Set, names: Args) -> list[int]:
 
 
 @command(
-    "smembers key:0", "readonly", keys="RO access", since="1.0.0", level=2,
+    "smembers key:0", "readonly", keys="RO access", since="1.0.0",
     complexity="O(N) where N is the number of members", tips="nondeterministic_output_order", sliced=True,
 )  # fmt: skip
 def smembers(ctx: Context, args: Args) -> Reply:
@@ -211,7 +209,7 @@ def smembers(ctx: Context, args: Args) -> Reply:
 
 @command(
     "sscan key:0 cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer]", "readonly", keys="RO access",
-    since="2.8.0", level=2, complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
+    since="2.8.0", complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def sscan(ctx: Context, args: Args) -> Reply:
     """Returns one page of a set's members and a cursor for the next."""

@@ -46,7 +46,7 @@ def _unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
 
 
 @command(
-    "bzpopmin key:0+ timeout:double", "write blocking fast", keys="RW access delete", since="5.0.0", level=2,
+    "bzpopmin key:0+ timeout:double", "write blocking fast", keys="RW access delete", since="5.0.0",
     complexity=_OF_KEYS, blocking=Blocking(b"zset", _timeout_ms, _keys, _unpopped),
 )  # fmt: skip
 def bzpopmin(ctx: Context, args: Args) -> Reply:
@@ -55,7 +55,7 @@ def bzpopmin(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "bzpopmax key:0+ timeout:double", "write blocking fast", keys="RW access delete", since="5.0.0", level=2,
+    "bzpopmax key:0+ timeout:double", "write blocking fast", keys="RW access delete", since="5.0.0",
     complexity=_OF_KEYS, blocking=Blocking(b"zset", _timeout_ms, _keys, _unpopped),
 )  # fmt: skip
 def bzpopmax(ctx: Context, args: Args) -> Reply:
@@ -70,7 +70,7 @@ def _all_unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
 
 @command(
     "bzmpop timeout:double numkeys:integer key:0+ where<MIN | MAX> [COUNT=count:integer]", "write blocking",
-    keys="RW access delete", since="7.0.0", level=2,
+    keys="RW access delete", since="7.0.0",
     complexity="O(K+M*log(N)) where K is the number of keys named, M that of members popped and N that of all",
     blocking=Blocking(
         b"zset", lambda args: timeout_ms_of(args[1]), lambda args: choice_of(args, 2).keys, _all_unpopped

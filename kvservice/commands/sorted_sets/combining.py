@@ -19,13 +19,12 @@ from kvservice.commands.sorted_sets.encodings import Scored, members_reply, rang
 from kvservice.commands.sorted_sets.scores import score_of
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.pausing import paced
-from kvservice.keyspace.values import compact
 from kvservice.protocol.long_reply import LongReply, Pieces
 from kvservice.protocol.reply import PairsReply, Reply
 from kvservice.protocol.table import Args, Handler
+from kvservice.state_machine.behaviour_levels import AGGREGATE_COUNTS
 from kvservice.state_machine.context import Context
 from kvservice.structures import Set, SortedSet
-from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 Join = Callable[[float, float], float]
 NO_MEMBERS: Final = SortedSet()
@@ -182,24 +181,13 @@ def _options(ctx: Context, texts: Args, words: frozenset[bytes], sources: int) -
             position += 1
         else:
             aggregate = texts[position].upper()
-            counts = aggregate == b"COUNT" and ctx.tables.level >= LEVEL_3
+            counts = aggregate == b"COUNT" and ctx.tables.level >= AGGREGATE_COUNTS
             join = JOINS.get(b"SUM" if counts else aggregate)
             if join is None:
                 raise RequestError(SYNTAX_ERROR)
             options = options._replace(join=join, counts=counts)
             position += 1
     return options
-
-
-def _level_of(first: int) -> Callable[[Args], int]:
-    """Return the ``find_level`` of a command whose ``numkeys`` is at position ``first``."""
-
-    def find_level(args: Args) -> int:
-        count = compact(args[first])
-        options = args[first + 1 + count :] if type(count) is int and count > 0 else ()
-        return LEVEL_3 if b"COUNT" in map(bytes.upper, options) else OLDEST_LEVEL
-
-    return find_level
 
 
 def _pieces(combination: Combination, values: list[Set | SortedSet], options: Options) -> Iterator[list[Scored]]:
@@ -284,24 +272,24 @@ _SCORES: Final = frozenset({b"WITHSCORES"})
 command.add(
     _answering(UNION, _JOINING | _SCORES),
     f"zunion numkeys:integer key:0+ {_JOINING_SYNTAX} [WITHSCORES]",
-    "readonly", keys="RO access", since="6.2.0", level=2, complexity=_OF_UNION, sliced=True,
-    find_level=_level_of(1), summary="Returns the union of sorted sets.",
+    "readonly", keys="RO access", since="6.2.0", complexity=_OF_UNION, sliced=True,
+    summary="Returns the union of sorted sets.",
 )  # fmt: skip
 command.add(
     _answering(INTERSECTION, _JOINING | _SCORES),
     f"zinter numkeys:integer key:0+ {_JOINING_SYNTAX} [WITHSCORES]",
-    "readonly", keys="RO access", since="6.2.0", level=2, complexity=_OF_INTERSECTION, sliced=True,
-    find_level=_level_of(1), summary="Returns the intersection of sorted sets.",
+    "readonly", keys="RO access", since="6.2.0", complexity=_OF_INTERSECTION, sliced=True,
+    summary="Returns the intersection of sorted sets.",
 )  # fmt: skip
 command.add(
     _answering(DIFFERENCE, _SCORES), "zdiff numkeys:integer key:0+ [WITHSCORES]", "readonly", keys="RO access",
-    since="6.2.0", level=2, complexity=_OF_DIFFERENCE, sliced=True,
+    since="6.2.0", complexity=_OF_DIFFERENCE, sliced=True,
     summary="Returns the members of the first sorted set that are in no other.",
 )  # fmt: skip
 
 
 @command(
-    "zintercard numkeys:integer key:0+ [LIMIT=limit:integer]", "readonly", keys="RO access", since="7.0.0", level=2,
+    "zintercard numkeys:integer key:0+ [LIMIT=limit:integer]", "readonly", keys="RO access", since="7.0.0",
     complexity=_OF_INTERSECTION, sliced=True,
 )  # fmt: skip
 def zintercard(ctx: Context, args: Args) -> Reply:
@@ -320,18 +308,18 @@ def zintercard(ctx: Context, args: Args) -> Reply:
 command.add(
     _storing(UNION, _JOINING, b"zunionstore"),
     f"zunionstore destination:0 numkeys:integer key:1+ {_JOINING_SYNTAX}",
-    "write denyoom", keys="OW update, RO access", since="2.0.0", level=2, complexity=_OF_UNION, makes_collection=True,
-    copies_to=0, find_level=_level_of(2), summary="Stores the union of sorted sets at a key.",
+    "write denyoom", keys="OW update, RO access", since="2.0.0", complexity=_OF_UNION, makes_collection=True,
+    copies_to=0, summary="Stores the union of sorted sets at a key.",
 )  # fmt: skip
 command.add(
     _storing(INTERSECTION, _JOINING, b"zinterstore"),
     f"zinterstore destination:0 numkeys:integer key:1+ {_JOINING_SYNTAX}",
-    "write denyoom", keys="OW update, RO access", since="2.0.0", level=2, complexity=_OF_INTERSECTION,
-    makes_collection=True, copies_to=0, find_level=_level_of(2),
+    "write denyoom", keys="OW update, RO access", since="2.0.0", complexity=_OF_INTERSECTION,
+    makes_collection=True, copies_to=0,
     summary="Stores the intersection of sorted sets at a key.",
 )  # fmt: skip
 command.add(
     _storing(DIFFERENCE, frozenset(), b"zdiffstore"), "zdiffstore destination:0 numkeys:integer key:1+",
-    "write denyoom", keys="OW update, RO access", since="6.2.0", level=2, complexity=_OF_DIFFERENCE,
+    "write denyoom", keys="OW update, RO access", since="6.2.0", complexity=_OF_DIFFERENCE,
     makes_collection=True, copies_to=0, summary="Stores the members of the first sorted set that are in no other.",
 )  # fmt: skip

@@ -35,7 +35,7 @@ command = CommandGroup("sorted-set")
 @command(
     "zadd key:0 [condition<NX | XX>@3.0.2] [comparison<GT | LT>@6.2.0] [CH=change:token@3.0.2] "
     "[INCR=increment:token@3.0.2] score_member(score:double member)+", "write denyoom fast", keys="RW update",
-    since="1.2.0", level=2, complexity=_EACH_LOG,
+    since="1.2.0", complexity=_EACH_LOG,
 )  # fmt: skip
 def zadd(ctx: Context, args: Args) -> Reply:
     """Adds members to a sorted set, or changes their scores."""
@@ -166,7 +166,7 @@ def _increased(ctx: Context, key: bytes, member: bytes, amount: float, words: fr
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "zincrby key:0 increment:integer member", "write denyoom fast", keys="RW access update", since="1.2.0", level=2,
+    "zincrby key:0 increment:integer member", "write denyoom fast", keys="RW access update", since="1.2.0",
     complexity=_LOG,
 )  # fmt: skip
 def zincrby(ctx: Context, args: Args) -> Reply:
@@ -175,7 +175,7 @@ def zincrby(ctx: Context, args: Args) -> Reply:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("zrem key:0 member+", "write fast", keys="RW delete", since="1.2.0", level=2, complexity=_EACH_LOG)
+@command("zrem key:0 member+", "write fast", keys="RW delete", since="1.2.0", complexity=_EACH_LOG)
 def zrem(ctx: Context, args: Args) -> Reply:
     """Removes members of a sorted set."""
     key = args[1]
@@ -191,7 +191,7 @@ def zrem(ctx: Context, args: Args) -> Reply:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("zcard key:0", "readonly fast", keys="RO", since="1.2.0", level=2)
+@command("zcard key:0", "readonly fast", keys="RO", since="1.2.0")
 def zcard(ctx: Context, args: Args) -> Reply:
     """Counts the members of a sorted set."""
     members = read(ctx, args[1], SortedSet)
@@ -199,7 +199,7 @@ def zcard(ctx: Context, args: Args) -> Reply:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("zscore key:0 member", "readonly fast", keys="RO access", since="1.2.0", level=2)
+@command("zscore key:0 member", "readonly fast", keys="RO access", since="1.2.0")
 def zscore(ctx: Context, args: Args) -> Reply:
     """Returns the score of a member."""
     members = read(ctx, args[1], SortedSet)
@@ -207,7 +207,7 @@ def zscore(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "zmscore key:0 member+", "readonly fast", keys="RO access", since="6.2.0", level=2,
+    "zmscore key:0 member+", "readonly fast", keys="RO access", since="6.2.0",
     complexity="O(N) where N is the number of members named", sliced=True,
 )  # fmt: skip
 def zmscore(ctx: Context, args: Args) -> Reply:
@@ -238,16 +238,14 @@ def _ranked(ctx: Context, args: Args, command: str, from_highest: bool) -> Reply
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("zrank key:0 member [WITHSCORE]", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=_LOG)
+@command("zrank key:0 member [WITHSCORE]", "readonly fast", keys="RO access", since="2.0.0", complexity=_LOG)
 def zrank(ctx: Context, args: Args) -> Reply:
     """Returns the rank of a member, counted from the lowest score."""
     return _ranked(ctx, args, "zrank", from_highest=False)
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command(
-    "zrevrank key:0 member [WITHSCORE]", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=_LOG
-)
+@command("zrevrank key:0 member [WITHSCORE]", "readonly fast", keys="RO access", since="2.0.0", complexity=_LOG)
 def zrevrank(ctx: Context, args: Args) -> Reply:
     """Returns the rank of a member, counted from the highest score."""
     return _ranked(ctx, args, "zrevrank", from_highest=True)

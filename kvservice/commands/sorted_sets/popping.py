@@ -68,7 +68,7 @@ def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "zpopmin key:0 [count:integer]", "write fast", keys="RW access delete", since="5.0.0", level=2,
+    "zpopmin key:0 [count:integer]", "write fast", keys="RW access delete", since="5.0.0",
     complexity=_OF_POPPED,
 )  # fmt: skip
 def zpopmin(ctx: Context, args: Args) -> Reply:
@@ -78,7 +78,7 @@ def zpopmin(ctx: Context, args: Args) -> Reply:
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "zpopmax key:0 [count:integer]", "write fast", keys="RW access delete", since="5.0.0", level=2,
+    "zpopmax key:0 [count:integer]", "write fast", keys="RW access delete", since="5.0.0",
     complexity=_OF_POPPED,
 )  # fmt: skip
 def zpopmax(ctx: Context, args: Args) -> Reply:
@@ -123,7 +123,7 @@ def popped_of_first(ctx: Context, choice: Choice) -> Reply:
 
 @command(
     "zmpop numkeys:integer key:0+ where<MIN | MAX> [COUNT=count:integer]", "write", keys="RW access delete",
-    since="7.0.0", level=2, complexity=_OF_POPPED,
+    since="7.0.0", complexity=_OF_POPPED,
 )  # fmt: skip
 def zmpop(ctx: Context, args: Args) -> Reply:
     """Pops members from the first of several sorted sets that is not empty."""

@@ -15,7 +15,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.random_members import OUT_OF_RANGE, count_of, picked
 from kvservice.commands.base.random_members_sliced import are_many, picked_later
 from kvservice.commands.base.sliced_reads import LONG_FROM
-from kvservice.commands.generic.scan_members import level_of_scan, scan_members
+from kvservice.commands.generic.scan_members import scan_members
 from kvservice.commands.sorted_sets.encodings import LISTPACK, Scored, members_reply, range_reply_later
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
@@ -29,7 +29,7 @@ command = CommandGroup("sorted-set")
 
 
 @command(
-    "zrandmember key:0 [options(count:integer [WITHSCORES])]", "readonly", keys="RO access", since="6.2.0", level=2,
+    "zrandmember key:0 [options(count:integer [WITHSCORES])]", "readonly", keys="RO access", since="6.2.0",
     reads_node_state=True,
     complexity="O(N) where N is the number of members returned", tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
@@ -64,8 +64,7 @@ def zrandmember(ctx: Context, args: Args) -> Reply:
 
 @command(
     "zscan key:0 cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer] [NOSCORES]", "readonly", keys="RO access",
-    since="2.8.0", level=2, complexity="O(N) where N is COUNT", tips="nondeterministic_output", sliced=True,
-    find_level=level_of_scan,
+    since="2.8.0", complexity="O(N) where N is COUNT", tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def zscan(ctx: Context, args: Args) -> Reply:
     """Returns one page of a sorted set's members and a cursor for the next."""

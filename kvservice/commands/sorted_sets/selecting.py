@@ -52,7 +52,7 @@ _zrange_with_options: Final = _ranging()
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
     "zrange key:0 start stop [sortby<BYSCORE | BYLEX>@6.2.0] [REV@6.2.0] [LIMIT=offset_count(offset:integer "
-    "count:integer)@6.2.0] [WITHSCORES]", "readonly", keys="RO access", since="1.2.0", level=2, complexity=_PART,
+    "count:integer)@6.2.0] [WITHSCORES]", "readonly", keys="RO access", since="1.2.0", complexity=_PART,
     sliced=True,
 )  # fmt: skip
 def zrange(ctx: Context, args: Args) -> Reply:
@@ -76,29 +76,29 @@ def zrange(ctx: Context, args: Args) -> Reply:
 # Compiled code runs the common cases (commands/fast_cases).
 command.add(
     _ranging(by_rank, True), "zrevrange key:0 start:integer stop:integer [WITHSCORES]", "readonly", keys="RO access",
-    since="1.2.0", level=2, complexity=_PART, sliced=True, summary="Returns members by rank, highest score first.",
+    since="1.2.0", complexity=_PART, sliced=True, summary="Returns members by rank, highest score first.",
 )  # fmt: skip
 # Compiled code runs the common cases (commands/fast_cases).
 command.add(
     _ranging(by_score, False),
     "zrangebyscore key:0 min:double max:double [WITHSCORES@2.0.0] [LIMIT=offset_count(offset:integer count:integer)]",
-    "readonly", keys="RO access", since="1.0.5", level=2, complexity=_PART, sliced=True,
+    "readonly", keys="RO access", since="1.0.5", complexity=_PART, sliced=True,
     summary="Returns the members within a range of scores.",
 )  # fmt: skip
 command.add(
     _ranging(by_score, True),
     "zrevrangebyscore key:0 max:double min:double [WITHSCORES] [LIMIT=offset_count(offset:integer count:integer)]",
-    "readonly", keys="RO access", since="2.2.0", level=2, complexity=_PART, sliced=True,
+    "readonly", keys="RO access", since="2.2.0", complexity=_PART, sliced=True,
     summary="Returns the members within a range of scores, highest first.",
 )  # fmt: skip
 command.add(
     _ranging(by_text, False), "zrangebylex key:0 min max [LIMIT=offset_count(offset:integer count:integer)]",
-    "readonly", keys="RO access", since="2.8.9", level=2, complexity=_PART, sliced=True,
+    "readonly", keys="RO access", since="2.8.9", complexity=_PART, sliced=True,
     summary="Returns the members within a lexicographic range.",
 )  # fmt: skip
 command.add(
     _ranging(by_text, True), "zrevrangebylex key:0 max min [LIMIT=offset_count(offset:integer count:integer)]",
-    "readonly", keys="RO access", since="2.8.9", level=2, complexity=_PART, sliced=True,
+    "readonly", keys="RO access", since="2.8.9", complexity=_PART, sliced=True,
     summary="Returns the members within a lexicographic range, last first.",
 )  # fmt: skip
 
@@ -142,7 +142,7 @@ def _removing(span_of: SpanOf, event: bytes) -> Handler:
 
 @command(
     "zrangestore dst:0 src:1 min max [sortby<BYSCORE | BYLEX>] [REV] [LIMIT=offset_count(offset:integer "
-    "count:integer)]", "write denyoom", keys="OW update, RO access", since="6.2.0", level=2, complexity=_PART,
+    "count:integer)]", "write denyoom", keys="OW update, RO access", since="6.2.0", complexity=_PART,
     makes_collection=True, copies_to=0,
 )  # fmt: skip
 def zrangestore(ctx: Context, args: Args) -> Reply:
@@ -156,23 +156,23 @@ def zrangestore(ctx: Context, args: Args) -> Reply:
 
 command.add(
     _counting(by_score), "zcount key:0 min:double max:double", "readonly fast", keys="RO access", since="2.0.0",
-    level=2, complexity=_LOG, summary="Counts the members within a range of scores.",
+    complexity=_LOG, summary="Counts the members within a range of scores.",
 )  # fmt: skip
 command.add(
-    _counting(by_text), "zlexcount key:0 min max", "readonly fast", keys="RO access", since="2.8.9", level=2,
+    _counting(by_text), "zlexcount key:0 min max", "readonly fast", keys="RO access", since="2.8.9",
     complexity=_LOG, summary="Counts the members within a lexicographic range.",
 )  # fmt: skip
 # Compiled code runs the common cases (commands/fast_cases).
 command.add(
     _removing(by_rank, b"zremrangebyrank"), "zremrangebyrank key:0 start:integer stop:integer", "write",
-    keys="RW delete", since="2.0.0", level=2, complexity=_PART, summary="Removes the members within a range of ranks.",
+    keys="RW delete", since="2.0.0", complexity=_PART, summary="Removes the members within a range of ranks.",
 )  # fmt: skip
 # Compiled code runs the common cases (commands/fast_cases).
 command.add(
     _removing(by_score, b"zremrangebyscore"), "zremrangebyscore key:0 min:double max:double", "write", keys="RW delete",
-    since="1.2.0", level=2, complexity=_PART, summary="Removes the members within a range of scores.",
+    since="1.2.0", complexity=_PART, summary="Removes the members within a range of scores.",
 )  # fmt: skip
 command.add(
     _removing(by_text, b"zremrangebylex"), "zremrangebylex key:0 min max", "write", keys="RW delete", since="2.8.9",
-    level=2, complexity=_PART, summary="Removes the members within a lexicographic range.",
+    complexity=_PART, summary="Removes the members within a lexicographic range.",
 )  # fmt: skip

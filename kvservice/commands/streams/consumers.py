@@ -12,10 +12,10 @@ from kvservice.errors import NoGroup, RequestError
 from kvservice.keyspace.events import STREAM
 from kvservice.keyspace.values import INT64_MAX
 from kvservice.protocol.table import QUOTED_BYTES_MAX, Args
+from kvservice.state_machine.behaviour_levels import DELIVERY_COUNT_SATURATES
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import Consumer, Group
-from replication.feature_level import LEVEL_3
 
 
 def quoted(name: bytes) -> str:
@@ -75,7 +75,7 @@ def added(ctx: Context, key: bytes, stream: Stream, group: Group, name: bytes) -
 
 def one_more(times: int, level: int) -> int:
     """Return a delivery count after another delivery. The highest one, which XNACK FATAL sets, stays as it is."""
-    return times if times >= INT64_MAX and level >= LEVEL_3 else times + 1
+    return times if times >= INT64_MAX and level >= DELIVERY_COUNT_SATURATES else times + 1
 
 
 def noted(ctx: Context, stream: Stream, cost_before: int, changes: int = 1) -> None:

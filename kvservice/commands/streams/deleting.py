@@ -61,7 +61,7 @@ def _end(ctx: Context, key: bytes, stream: Stream, cost: int, deleted: int, chan
         noted(ctx, stream, cost, changes)
 
 
-@command(f"xdelex key:0 {_SYNTAX}", "write fast", keys="RW delete", since="8.2.0", level=3, complexity=_OF_NAMED)
+@command(f"xdelex key:0 {_SYNTAX}", "write fast", keys="RW delete", since="8.2.0", complexity=_OF_NAMED)
 def xdelex(ctx: Context, args: Args) -> Reply:
     """Deletes entries of a stream, with a choice of what happens to those that groups still need."""
     key = args[1]
@@ -84,7 +84,7 @@ def xdelex(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    f"xackdel key:0 group {_SYNTAX}", "write fast", keys="RW update delete", since="8.2.0", level=3,
+    f"xackdel key:0 group {_SYNTAX}", "write fast", keys="RW update delete", since="8.2.0",
     complexity=_OF_NAMED,
 )  # fmt: skip
 def xackdel(ctx: Context, args: Args) -> Reply:

@@ -15,21 +15,21 @@ from kvservice.commands.streams import adding_compiled
 from kvservice.commands.streams.consumers import noted
 from kvservice.commands.streams.ids import id_of, shown
 from kvservice.commands.streams.producers import NO_KEY, content_id, record
-from kvservice.commands.streams.trimming import Options, entries_to_check, level_of, trimmed
+from kvservice.commands.streams.trimming import Options, entries_to_check, trimmed
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import STREAM
 from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
+from kvservice.state_machine.behaviour_levels import STREAMS_HAVE_REDIS_8_OPTIONS, UNCHANGED_XSETID_KEEPS_WATCHES
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS
-from replication.feature_level import LEVEL_3
 
 NOT_ABOVE: Final = "The ID specified in XADD is equal or smaller than the target stream top item"
 NOT_ABOVE_ZERO: Final = "The ID specified in XADD must be greater than 0-0"
 EXHAUSTED: Final = "The stream has exhausted the last possible ID, unable to add more items"
-DEFAULT_OPTIONS: Final = Options((b"XADD", b"", b"*"), LEVEL_3, adds=True)
+DEFAULT_OPTIONS: Final = Options((b"XADD", b"", b"*"), STREAMS_HAVE_REDIS_8_OPTIONS, adds=True)
 
 command = CommandGroup("stream")
 
@@ -38,9 +38,9 @@ command = CommandGroup("stream")
     "xadd key:0 [NOMKSTREAM@6.2.0] [condition<KEEPREF | DELREF | ACKED>] "
     "[idmp<IDMPAUTO=pid | IDMP=idmp(pid iid)>@8.6.0] [trim(strategy<MAXLEN | MINID@6.2.0> [operator<==equal:token | "
     "~=approximately:token>] threshold [LIMIT=count:integer@6.2.0])] id-selector<*=auto-id:token | id> "
-    "data(field value)+", "write denyoom fast", keys="RW update", since="5.0.0", level=2,
+    "data(field value)+", "write denyoom fast", keys="RW update", since="5.0.0",
     complexity="O(N) where N is the number of entries trimmed",
-    tips="nondeterministic_output", find_level=level_of,
+    tips="nondeterministic_output",
 )  # fmt: skip
 def xadd(ctx: Context, args: Args) -> Reply:
     """Adds an entry to a stream."""
@@ -101,14 +101,14 @@ adding_compiled.take_xadd(xadd)
 command.use_compiled("xadd", adding_compiled.xadd)
 
 
-@command("xlen key:0", "readonly fast", keys="RO", since="5.0.0", level=2)
+@command("xlen key:0", "readonly fast", keys="RO", since="5.0.0")
 def xlen(ctx: Context, args: Args) -> Reply:
     """Counts the entries of a stream."""
     stream = read(ctx, args[1], Stream)
     return 0 if stream is None else len(stream.entries)
 
 
-@command("xdel key:0 id+", "write fast", keys="RW delete", since="5.0.0", level=2)
+@command("xdel key:0 id+", "write fast", keys="RW delete", since="5.0.0")
 def xdel(ctx: Context, args: Args) -> Reply:
     """Removes entries from a stream."""
     key = args[1]
@@ -129,8 +129,7 @@ def xdel(ctx: Context, args: Args) -> Reply:
 @command(
     "xtrim key:0 trim(strategy<MAXLEN | MINID@6.2.0> [operator<==equal:token | ~=approximately:token>] threshold "
     "[LIMIT=count:integer@6.2.0] [condition<KEEPREF | DELREF | ACKED>])", "write", keys="RW delete", since="5.0.0",
-    level=2, complexity="O(N) where N is the number of entries removed", tips="nondeterministic_output",
-    find_level=level_of,
+    complexity="O(N) where N is the number of entries removed", tips="nondeterministic_output",
 )  # fmt: skip
 def xtrim(ctx: Context, args: Args) -> Reply:
     """Removes the oldest entries of a stream."""
@@ -152,7 +151,7 @@ def xtrim(ctx: Context, args: Args) -> Reply:
 
 @command(
     "xsetid key:0 last-id [ENTRIESADDED=entries_added:integer@7.0.0] [MAXDELETEDID=max_deleted_entry_id@7.0.0]",
-    "write denyoom fast", keys="RW update", since="5.0.0", level=2,
+    "write denyoom fast", keys="RW update", since="5.0.0",
 )  # fmt: skip
 def xsetid(ctx: Context, args: Args) -> Reply:
     """Sets the last ID and the counters of a stream."""
@@ -176,7 +175,10 @@ def xsetid(ctx: Context, args: Args) -> Reply:
     if added is not None:
         stream.added = added
     stream.deleted_id = deleted_id or stream.deleted_id
-    if before == (stream.last_id, stream.added, stream.deleted_id) and ctx.tables.level >= LEVEL_3:
+    if (
+        before == (stream.last_id, stream.added, stream.deleted_id)
+        and ctx.tables.level >= UNCHANGED_XSETID_KEEPS_WATCHES
+    ):
         # Redis counts it as a change, but it breaks no WATCH.
         ctx.db.count_changes(1)
     else:

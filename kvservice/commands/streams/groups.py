@@ -80,12 +80,12 @@ def _notify(ctx: Context, name: bytes, key: bytes) -> None:
         ctx.on_event(STREAM, name, key)
 
 
-command.container("xgroup", "Commands that change consumer groups.", HELP_LINES, since="5.0.0", level=2, has_key=True)
+command.container("xgroup", "Commands that change consumer groups.", HELP_LINES, since="5.0.0", has_key=True)
 
 
 @command(
     "xgroup|create key:0 groupname id<id | $=new_id:token> [MKSTREAM] [ENTRIESREAD=entries_read:integer]",
-    "write denyoom", keys="RW insert", since="5.0.0", level=2,
+    "write denyoom", keys="RW insert", since="5.0.0",
 )  # fmt: skip
 def create(ctx: Context, args: Args) -> Reply:
     """Creates a consumer group."""
@@ -107,9 +107,7 @@ def create(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command(
-    "xgroup|createconsumer key:0 groupname consumername", "write denyoom", keys="RW insert", since="6.2.0", level=2
-)
+@command("xgroup|createconsumer key:0 groupname consumername", "write denyoom", keys="RW insert", since="6.2.0")
 def create_consumer(ctx: Context, args: Args) -> Reply:
     """Adds a consumer to a group."""
     key, name = args[2], args[4]
@@ -122,7 +120,7 @@ def create_consumer(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "xgroup|delconsumer key:0 groupname consumername", "write", keys="RW delete", since="5.0.0", level=2,
+    "xgroup|delconsumer key:0 groupname consumername", "write", keys="RW delete", since="5.0.0",
     complexity=_OF_PENDING,
 )  # fmt: skip
 def delete_consumer(ctx: Context, args: Args) -> Reply:
@@ -143,7 +141,7 @@ def delete_consumer(ctx: Context, args: Args) -> Reply:
     return unconfirmed
 
 
-@command("xgroup|destroy key:0 groupname", "write", keys="RW delete", since="5.0.0", level=2, complexity=_OF_PENDING)
+@command("xgroup|destroy key:0 groupname", "write", keys="RW delete", since="5.0.0", complexity=_OF_PENDING)
 def destroy(ctx: Context, args: Args) -> Reply:
     """Removes a consumer group."""
     key = args[2]
@@ -164,7 +162,7 @@ def destroy(ctx: Context, args: Args) -> Reply:
 
 @command(
     "xgroup|setid key:0 groupname id<id | $=new_id:token> [ENTRIESREAD=entries_read:integer]", "write",
-    keys="RW update", since="5.0.0", level=2,
+    keys="RW update", since="5.0.0",
 )  # fmt: skip
 def set_id(ctx: Context, args: Args) -> Reply:
     """Sets the ID after which a consumer group continues reading."""

@@ -121,7 +121,7 @@ def _whole_consumer(group: Group, name: bytes, consumer: Consumer, count: int) -
     }
 
 
-command.container("xinfo", "Commands that describe streams.", HELP_LINES, since="5.0.0", level=2, has_key=True)
+command.container("xinfo", "Commands that describe streams.", HELP_LINES, since="5.0.0", has_key=True)
 
 
 def _by_name(
@@ -144,7 +144,7 @@ def _by_name(
 
 
 @command(
-    "xinfo|consumers key:0 groupname", "readonly", keys="RO access", since="5.0.0", level=2, shows_time=True,
+    "xinfo|consumers key:0 groupname", "readonly", keys="RO access", since="5.0.0", shows_time=True,
     complexity="O(N) where N is the number of consumers", tips="nondeterministic_output", sliced=True,
 )  # fmt: skip
 def about_consumers(ctx: Context, args: Args) -> Reply:
@@ -165,7 +165,7 @@ def about_consumers(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "xinfo|groups key:0", "readonly", keys="RO access", since="5.0.0", level=2,
+    "xinfo|groups key:0", "readonly", keys="RO access", since="5.0.0",
     complexity="O(N) where N is the number of groups", sliced=True,
 )  # fmt: skip
 def about_groups(ctx: Context, args: Args) -> Reply:
@@ -186,7 +186,7 @@ def about_groups(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "xinfo|stream key:0 [FULL=full([COUNT=count:integer])]", "readonly", keys="RO access", since="5.0.0", level=2,
+    "xinfo|stream key:0 [FULL=full([COUNT=count:integer])]", "readonly", keys="RO access", since="5.0.0",
     complexity="O(N) where N is the number of groups, consumers and entries returned", shows_time=True,
 )  # fmt: skip
 def about_stream(ctx: Context, args: Args) -> Reply:

@@ -40,7 +40,7 @@ _OF_NAMED: Final = "O(N) where N is the number of IDs named"
 command = CommandGroup("stream")
 
 
-@command("xack key:0 group id+", "write fast", keys="RW update", since="5.0.0", level=2, complexity=_OF_NAMED)
+@command("xack key:0 group id+", "write fast", keys="RW update", since="5.0.0", complexity=_OF_NAMED)
 def xack(ctx: Context, args: Args) -> Reply:
     """Acknowledges entries that were delivered to a consumer group."""
     count_lookup(ctx, args[1])
@@ -86,7 +86,7 @@ def _range_of(args: Args) -> PendingRange:
 
 @command(
     "xpending key:0 group [filters([IDLE=min-idle-time:integer@6.2.0] start end count:integer [consumer])]", "readonly",
-    keys="RO access", since="5.0.0", level=2, shows_time=True,
+    keys="RO access", since="5.0.0", shows_time=True,
     complexity="O(N) where N is the number of entries looked at, or of consumers", tips="nondeterministic_output",
 )  # fmt: skip
 def xpending(ctx: Context, args: Args) -> Reply:
@@ -205,7 +205,7 @@ class Claim:
 
 @command(
     "xclaim key:0 group consumer min-idle-time id+ [IDLE=ms:integer] [TIME=unix-time-milliseconds:unix-time] "
-    "[RETRYCOUNT=count:integer] [FORCE] [JUSTID] [LASTID=id]", "write fast", keys="RW update", since="5.0.0", level=2,
+    "[RETRYCOUNT=count:integer] [FORCE] [JUSTID] [LASTID=id]", "write fast", keys="RW update", since="5.0.0",
     complexity=_OF_NAMED, tips="nondeterministic_output",
 )  # fmt: skip
 def xclaim(ctx: Context, args: Args) -> Reply:
@@ -287,7 +287,7 @@ def _options_of(args: Args, at: int, ctx: Context) -> ClaimOptions:
 
 @command(
     "xautoclaim key:0 group consumer min-idle-time start [COUNT=count:integer] [JUSTID]", "write fast",
-    keys="RW delete", since="6.2.0", level=2, complexity="O(N) where N is the number of entries looked at",
+    keys="RW delete", since="6.2.0", complexity="O(N) where N is the number of entries looked at",
     tips="nondeterministic_output",
 )  # fmt: skip
 def xautoclaim(ctx: Context, args: Args) -> Reply:

@@ -75,7 +75,7 @@ def _stream_at(ctx: Context, key: bytes) -> Stream:
 
 @command(
     "xcfgset key:0 [IDMP-DURATION=idmp-duration:integer] [IDMP-MAXSIZE=idmp-maxsize:integer]", "write fast",
-    keys="RW update", since="8.6.0", level=3,
+    keys="RW update", since="8.6.0",
 )  # fmt: skip
 def xcfgset(ctx: Context, args: Args) -> Reply:
     """Sets how long a stream remembers idempotent IDs, and how many for each producer.
@@ -109,7 +109,7 @@ def _settings_of(args: Args) -> dict[bytes, int]:
     return wanted
 
 
-@command("xidmprecord key:0 pid iid stream-id", "write denyoom fast", keys="RW update", since="8.6.2", level=3)
+@command("xidmprecord key:0 pid iid stream-id", "write denyoom fast", keys="RW update", since="8.6.2")
 def xidmprecord(ctx: Context, args: Args) -> Reply:
     """Gives an existing entry an idempotent ID. Redis writes it into append-only files."""
     key, producer, idempotent_id, entry_id = args[1], args[2], args[3], id_of(args[4])

@@ -10,8 +10,8 @@ Reference: the Redis command page of XINFO GROUPS, "Consumer group lag".
 
 from __future__ import annotations
 
+from kvservice.state_machine.behaviour_levels import GROUP_LAG_IS_AS_IN_REDIS
 from kvservice.structures.streams import Group, Stream
-from replication.feature_level import LEVEL_3
 
 
 def lag_of(stream: Stream, group: Group, level: int) -> int | None:
@@ -19,7 +19,7 @@ def lag_of(stream: Stream, group: Group, level: int) -> int | None:
     if not stream.added:
         return 0
     first = stream.entries.first
-    if level >= LEVEL_3 and (first is None or max(group.last_id, stream.deleted_id) < first):
+    if level >= GROUP_LAG_IS_AS_IN_REDIS and (first is None or max(group.last_id, stream.deleted_id) < first):
         return len(stream.entries)
     read = group.read
     if read is None or _misses_entries(stream, group.last_id):
@@ -31,7 +31,7 @@ def note_read(stream: Stream, group: Group, ids: list[int], level: int) -> None:
     """Advance a group over some entries, given in order, that it had not read before. Hot path."""
     read, last_id = group.read, group.last_id
     for at, entry_id in enumerate(ids):
-        if level < LEVEL_3:
+        if level < GROUP_LAG_IS_AS_IN_REDIS:
             is_next = not _misses_entries(stream, entry_id)
         else:
             is_next = last_id >= (stream.entries.first or 0) and not _misses_entries(stream, last_id)
@@ -43,7 +43,7 @@ def note_read(stream: Stream, group: Group, ids: list[int], level: int) -> None:
 
 
 def _count_up_to(stream: Stream, entry_id: int, level: int) -> int | None:
-    if level >= LEVEL_3 and stream.entries and 0 < entry_id < stream.deleted_id:
+    if level >= GROUP_LAG_IS_AS_IN_REDIS and stream.entries and 0 < entry_id < stream.deleted_id:
         return None
     return stream.count_up_to(entry_id)
 

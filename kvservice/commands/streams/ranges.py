@@ -42,7 +42,7 @@ def _count_of(args: Args) -> int:
 
 
 @command(
-    "xrange key:0 start end [COUNT=count:integer]", "readonly", keys="RO access", since="5.0.0", level=2,
+    "xrange key:0 start end [COUNT=count:integer]", "readonly", keys="RO access", since="5.0.0",
     complexity=_OF_RETURNED, sliced=True,
 )  # fmt: skip
 def xrange(ctx: Context, args: Args) -> Reply:
@@ -58,7 +58,7 @@ def xrange(ctx: Context, args: Args) -> Reply:
 
 
 @command(
-    "xrevrange key:0 end start [COUNT=count:integer]", "readonly", keys="RO access", since="5.0.0", level=2,
+    "xrevrange key:0 end start [COUNT=count:integer]", "readonly", keys="RO access", since="5.0.0",
     complexity=_OF_RETURNED, sliced=True,
 )  # fmt: skip
 def xrevrange(ctx: Context, args: Args) -> Reply:

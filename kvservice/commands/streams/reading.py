@@ -24,11 +24,12 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import PIECE, pause
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import Args, Blocking, KeysAfter
+from kvservice.state_machine.behaviour_levels import STREAMS_HAVE_REDIS_8_OPTIONS
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.entries import answered_after
 from kvservice.structures.id_map import ALL
-from replication.feature_level import LEVEL_3, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 
 NEW_IN_GROUP: Final = (
     "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
@@ -91,7 +92,7 @@ class Reading:
             elif word == b"NOACK":
                 _check_option(word, of_group)
                 self.keeps_pending = False
-            elif word == b"CLAIM" and at < last and level >= LEVEL_3:
+            elif word == b"CLAIM" and at < last and level >= STREAMS_HAVE_REDIS_8_OPTIONS:
                 _check_option(word, of_group)
                 at += 1
                 self.claim_ms = _claim_ms_of(args[at])
@@ -140,16 +141,6 @@ def _claim_ms_of(text: bytes) -> int:
     return milliseconds
 
 
-def level_of(args: Args) -> int:
-    """Return the feature level that the arguments of an XREAD or XREADGROUP need."""
-    try:
-        reading = reading_of(args, NEWEST_LEVEL)
-    except RequestError:
-        return OLDEST_LEVEL
-    is_new = LAST_ENTRY in args[reading.ids_at :] if reading.group is None else reading.claim_ms is not None
-    return LEVEL_3 if is_new else OLDEST_LEVEL
-
-
 def keys_after_streams(args: Args) -> Sequence[bytes]:
     """Return the keys of an XREAD or XREADGROUP; none if its arguments are invalid."""
     try:
@@ -187,8 +178,8 @@ def _with_ids(ctx: Context, args: Args) -> Args:
 
 @command(
     "xread [COUNT=count:integer] [BLOCK=milliseconds:integer] STREAMS=streams(key:0+ id+)", "readonly blocking",
-    keys="RO access", since="5.0.0", level=2, complexity="O(N) where N is the number of entries returned",
-    find_keys=keys_after_streams, find_level=level_of,
+    keys="RO access", since="5.0.0", complexity="O(N) where N is the number of entries returned",
+    find_keys=keys_after_streams,
     blocking=Blocking(b"stream", block_ms_of, keys_after_streams, waits=waits, fixed=_with_ids),
     more_keys=(KeysAfter("STREAMS", 1, last=-1, limit=2),),
 )  # fmt: skip
@@ -201,7 +192,7 @@ def xread(ctx: Context, args: Args) -> Reply:
         stream = read(ctx, key, Stream)
         if text == b">":
             raise RequestError(NEW_IN_GROUP)
-        if text == LAST_ENTRY and level >= LEVEL_3:
+        if text == LAST_ENTRY and level >= STREAMS_HAVE_REDIS_8_OPTIONS:
             if stream is not None and (last_id := stream.entries.last) is not None:
                 with_new.append((key, stream, last_id - 1))
         elif text != LAST:

@@ -33,7 +33,6 @@ from kvservice.commands.streams.reading import (
     block_ms_of,
     in_pieces,
     keys_after_streams,
-    level_of,
     reading_of,
     waits,
 )
@@ -42,12 +41,13 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import PIECE, each, pause
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import Args, Blocking, KeysAfter, SizeOf
+from kvservice.state_machine.behaviour_levels import STREAMS_HAVE_REDIS_8_OPTIONS
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import Stream
 from kvservice.structures.entries import answered
 from kvservice.structures.id_map import ALL
 from kvservice.structures.streams import DELIVERY_BYTES, ID_MAX, Delivery, Group
-from replication.feature_level import LEVEL_3, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 
 NO_END: Final = (
     "The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by "
@@ -115,9 +115,9 @@ def _count_max(stream: Stream, reading: Reading, start: bytes) -> int:
 @command(
     "xreadgroup GROUP=group-block(group consumer) [COUNT=count:integer] [BLOCK=milliseconds:integer] "
     "[CLAIM=min-idle-time:integer] [NOACK] STREAMS=streams(key:0+ id+)", "write blocking", keys="RO access",
-    since="5.0.0", level=2, complexity="O(N) where N is the number of entries returned", find_keys=keys_after_streams,
+    since="5.0.0", complexity="O(N) where N is the number of entries returned", find_keys=keys_after_streams,
     blocking=Blocking(b"stream", block_ms_of, keys_after_streams, waits=waits, needs_key=True, is_due=_is_due),
-    always_batched=True, sizes_after=_sizes_after, find_level=level_of,
+    always_batched=True, sizes_after=_sizes_after,
     more_keys=(KeysAfter("STREAMS", 4, last=-1, limit=2),),
 )  # fmt: skip
 def xreadgroup(ctx: Context, args: Args) -> Reply:
@@ -163,7 +163,7 @@ def _start_id(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
     """Return the id after which a consumer wants to read. Raise an error if the group or the id is invalid."""
     count_lookup(ctx, key)
     group_of(found(ctx, key, Stream), key, group, " in XREADGROUP with GROUP option")
-    if text == LAST or (text == LAST_ENTRY and ctx.tables.level >= LEVEL_3):
+    if text == LAST or (text == LAST_ENTRY and ctx.tables.level >= STREAMS_HAVE_REDIS_8_OPTIONS):
         raise RequestError(NO_END.format(text.decode()))
     return NEW if text == b">" else id_of(text)
 

@@ -74,7 +74,7 @@ class _Options:
 
 @command(
     "xnack key:0 group mode<SILENT | FAIL | FATAL> IDS=ids(numids:integer id+) [RETRYCOUNT=count:integer] [FORCE]",
-    "write fast", keys="RW update", since="8.8.0", level=3, complexity="O(N) where N is the number of IDs named",
+    "write fast", keys="RW update", since="8.8.0", complexity="O(N) where N is the number of IDs named",
 )  # fmt: skip
 def xnack(ctx: Context, args: Args) -> Reply:
     """Releases pending entries without acknowledging them, so that they are delivered again."""

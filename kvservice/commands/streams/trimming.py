@@ -16,9 +16,9 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.pausing import paced
 from kvservice.protocol.table import Args
+from kvservice.state_machine.behaviour_levels import STREAMS_HAVE_REDIS_8_OPTIONS
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS
-from replication.feature_level import LEVEL_3, OLDEST_LEVEL
 
 BOTH_STRATEGIES: Final = "syntax error, MAXLEN and MINID options at the same time are not compatible"
 LIMIT_ALONE: Final = "syntax error, LIMIT cannot be used without specifying a trimming strategy"
@@ -104,7 +104,7 @@ class Options:
                 self.limit = not_negative(args[at], "LIMIT")
             elif adds and word == b"NOMKSTREAM":
                 self.makes_stream = False
-            elif level >= LEVEL_3 and (end := self._read_newer(args, at, adds)):
+            elif level >= STREAMS_HAVE_REDIS_8_OPTIONS and (end := self._read_newer(args, at, adds)):
                 at = end
             elif adds:
                 self.id_at = at
@@ -155,17 +155,6 @@ class Options:
             self.entry_id = id_of(text)
         if self.producer is not None:
             raise RequestError(IDEMPOTENT_WITH_ID)
-
-
-def level_of(args: Args) -> int:
-    """Return the feature level that the options of an XADD or XTRIM need."""
-    if len(args) < 3 or args[2] == b"*":
-        return OLDEST_LEVEL
-    try:
-        options = Options(args, LEVEL_3, adds=args[0].upper() == b"XADD")
-    except RequestError:
-        return OLDEST_LEVEL
-    return OLDEST_LEVEL if options.policy is None and options.producer is None else LEVEL_3
 
 
 def not_negative(text: bytes, option: str) -> int:

@@ -181,7 +181,7 @@ def length_written(args: Args) -> int:
     "bitfield key:0 [operation<GET=encoding_offset(encoding offset:integer) | write([OVERFLOW=wrap_sat_fail<WRAP | "
     "SAT | FAIL>] write_operation<SET=encoding_offset_value(encoding offset:integer value:integer) | "
     "INCRBY=encoding_offset_increment(encoding offset:integer increment:integer)>)>+]", "write denyoom",
-    keys="RW access update variable_flags", since="3.2.0", level=1, complexity=_COST, check_growth=check_bitfield,
+    keys="RW access update variable_flags", since="3.2.0", complexity=_COST, check_growth=check_bitfield,
     sizes_after=extending(length_written), key_access_of=_key_access,
 )  # fmt: skip
 def bitfield(ctx: Context, args: Args) -> Reply:
@@ -243,7 +243,7 @@ def run_compiled(ctx: Context, key: bytes, operations: Operations) -> Reply:
 
 @command(
     "bitfield_ro key:0 [GET=encoding_offset(encoding offset:integer)++]", "readonly fast", keys="RO access",
-    since="6.0.0", level=1, complexity=_COST,
+    since="6.0.0", complexity=_COST,
 )  # fmt: skip
 def bitfield_ro(ctx: Context, args: Args) -> Reply:
     """Reads integers within a string."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvservice.commands.base.arguments import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer, level_of_words
+from kvservice.commands.base.arguments import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer
 from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import extending
@@ -22,8 +22,8 @@ from kvservice.keyspace.paged_string import PAGED_FROM, PagedString
 from kvservice.keyspace.pausing import paced
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, SizeOf
+from kvservice.state_machine.behaviour_levels import BITOP_HAS_MORE_OPERATIONS
 from kvservice.state_machine.context import Context
-from replication.feature_level import LEVEL_3
 
 OPERATIONS: Final = (b"AND", b"OR", b"XOR")
 OF_FIRST_AND_OTHERS: Final = (b"DIFF", b"DIFF1", b"ANDOR")
@@ -47,7 +47,7 @@ def check_setbit(args: Args, _length_of: Callable[[bytes], int], bytes_max: int)
 
 
 @command(
-    "setbit key:0 offset:integer value:integer", "write denyoom", keys="RW access update", since="2.2.0", level=1,
+    "setbit key:0 offset:integer value:integer", "write denyoom", keys="RW access update", since="2.2.0",
     check_growth=check_setbit, sizes_after=extending(lambda args: bit_offset(args[2]) // 8 + 1),
 )  # fmt: skip
 def setbit(ctx: Context, args: Args) -> Reply:
@@ -75,7 +75,7 @@ def setbit(ctx: Context, args: Args) -> Reply:
     return 1 if was_set else 0
 
 
-@command("getbit key:0 offset:integer", "readonly fast", keys="RO access", since="2.2.0", level=1)
+@command("getbit key:0 offset:integer", "readonly fast", keys="RO access", since="2.2.0")
 def getbit(ctx: Context, args: Args) -> Reply:
     """Returns one bit of a string."""
     offset = bit_offset(args[2])
@@ -106,7 +106,7 @@ def bit_range(first: int, last: int, size_bytes: int, by_bits: bool) -> tuple[in
 
 @command(
     "bitcount key:0 [index(start:integer end:integer [index_unit<BYTE | BIT>@7.0.0])]", "readonly", keys="RO access",
-    since="2.6.0", level=1, complexity=_OF_READ,
+    since="2.6.0", complexity=_OF_READ,
 )  # fmt: skip
 def bitcount(ctx: Context, args: Args) -> Reply:
     """Counts the set bits of a string."""
@@ -157,7 +157,7 @@ def first_bit(raw: Text, bit: int, start: int, stop: int) -> int:
 
 @command(
     "bitpos key:0 bit:integer [index(start:integer [end_index(end:integer [index_unit<BYTE | BIT>@7.0.0])])]",
-    "readonly", keys="RO access", since="2.8.7", level=1, complexity=_OF_READ,
+    "readonly", keys="RO access", since="2.8.7", complexity=_OF_READ,
 )  # fmt: skip
 def bitpos(ctx: Context, args: Args) -> Reply:
     """Finds the first set or clear bit."""
@@ -198,7 +198,7 @@ def _size_of_result(args: Args, size_of: SizeOf) -> dict[bytes, int]:
 
 @command(
     "bitop operation<AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey:0 key:1+", "write denyoom",
-    keys="OW update, RO access", since="2.6.0", level=1, find_level=level_of_words("DIFF DIFF1 ANDOR ONE", 1, 2),
+    keys="OW update, RO access", since="2.6.0",
     complexity="O(N) where N is the number of bytes of all strings", check_growth=check_bitop,
     sizes_after=_size_of_result,
 )  # fmt: skip
@@ -208,7 +208,7 @@ def bitop(ctx: Context, args: Args) -> Reply:
     Shorter strings are padded with zero bytes. The reply is the length of the result.
     """
     operation = args[1].upper()
-    is_newer = operation in (*OF_FIRST_AND_OTHERS, b"ONE") and ctx.tables.level >= LEVEL_3
+    is_newer = operation in (*OF_FIRST_AND_OTHERS, b"ONE") and ctx.tables.level >= BITOP_HAS_MORE_OPERATIONS
     if not is_newer and operation not in (*OPERATIONS, b"NOT"):
         raise RequestError(SYNTAX_ERROR)
     if operation in OF_FIRST_AND_OTHERS and len(args) < 5:

@@ -51,7 +51,7 @@ def _digest_of(value: StringValue) -> bytes:
     return state.hexdigest().encode()
 
 
-@command("digest key:0", "readonly fast", keys="RO access", since="8.4.0", level=3, complexity=_OF_STRING)
+@command("digest key:0", "readonly fast", keys="RO access", since="8.4.0", complexity=_OF_STRING)
 def digest(ctx: Context, args: Args) -> Reply:
     """Returns the XXH3 hash of a string."""
     value = read_string(ctx, args[1])
@@ -65,7 +65,7 @@ def _delex_key_access(args: Args) -> str:
 
 @command(
     "delex key:0 [condition<IFEQ=ifeq-value | IFNE=ifne-value | IFDEQ=ifdeq-digest:integer | "
-    "IFDNE=ifdne-digest:integer>]", "write fast", keys="RW delete variable_flags", since="8.4.0", level=3,
+    "IFDNE=ifdne-digest:integer>]", "write fast", keys="RW delete variable_flags", since="8.4.0",
     keeps_values=True,
     key_access_of=_delex_key_access,
 )  # fmt: skip
@@ -88,7 +88,7 @@ def delex(ctx: Context, args: Args) -> Reply:
     return _delete_if(ctx, key, holds(comparison, args[3], value))
 
 
-@command("delifeq key:0 value", "write fast", keys="RM delete", since="9.0.0", level=3, keeps_values=True)
+@command("delifeq key:0 value", "write fast", keys="RM delete", since="9.0.0", keeps_values=True)
 def delifeq(ctx: Context, args: Args) -> Reply:
     """Removes a key if it holds a given string."""
     return _delete_if(ctx, args[1], holds(b"IFEQ", args[2], current_string(ctx, args[1])))

@@ -39,28 +39,28 @@ def add_integer(ctx: Context, key: bytes, amount: int) -> int:
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("incr key:0", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
+@command("incr key:0", "write denyoom fast", keys="RW access update", since="1.0.0")
 def incr(ctx: Context, args: Args) -> Reply:
     """Adds one to the integer at a key."""
     return add_integer(ctx, args[1], 1)
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("decr key:0", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
+@command("decr key:0", "write denyoom fast", keys="RW access update", since="1.0.0")
 def decr(ctx: Context, args: Args) -> Reply:
     """Subtracts one from the integer at a key."""
     return add_integer(ctx, args[1], -1)
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("incrby key:0 increment:integer", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
+@command("incrby key:0 increment:integer", "write denyoom fast", keys="RW access update", since="1.0.0")
 def incrby(ctx: Context, args: Args) -> Reply:
     """Adds a number to the integer at a key."""
     return add_integer(ctx, args[1], integer(args[2]))
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("decrby key:0 decrement:integer", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
+@command("decrby key:0 decrement:integer", "write denyoom fast", keys="RW access update", since="1.0.0")
 def decrby(ctx: Context, args: Args) -> Reply:
     """Subtracts a number from the integer at a key."""
     amount = integer(args[2])
@@ -69,7 +69,7 @@ def decrby(ctx: Context, args: Args) -> Reply:
     return add_integer(ctx, args[1], -amount)
 
 
-@command("incrbyfloat key:0 increment:double", "write denyoom fast", keys="RW access update", since="2.6.0", level=1)
+@command("incrbyfloat key:0 increment:double", "write denyoom fast", keys="RW access update", since="2.6.0")
 def incrbyfloat(ctx: Context, args: Args) -> Reply:
     """Adds a floating-point number to the number at a key.
 

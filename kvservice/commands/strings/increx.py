@@ -176,7 +176,7 @@ def _expiry_time(ctx: Context, options: Options) -> int | None:
     "increx key:0 [increment<BYFLOAT=float:double | BYINT=integer:integer>] [SATURATE] [LBOUND=lowerbound] "
     "[UBOUND=upperbound] [expiration<EX=seconds:integer | PX=milliseconds:integer | EXAT=unix-time-seconds:unix-time | "
     "PXAT=unix-time-milliseconds:unix-time | PERSIST>] [ENX]", "write denyoom fast", keys="RW access update",
-    since="8.8.0", level=3,
+    since="8.8.0",
 )  # fmt: skip
 def increx(ctx: Context, args: Args) -> Reply:
     """Adds to a number within bounds, and sets when it expires.

@@ -121,7 +121,7 @@ def string_of(ctx: Context, key: bytes) -> bytes:
 
 @command(
     "lcs key1:0 key2:0 [LEN] [IDX] [MINMATCHLEN=len:integer] [WITHMATCHLEN]", "readonly", keys="RO access",
-    since="7.0.0", level=1, complexity="O(N*M) where N and M are the lengths of the strings",
+    since="7.0.0", complexity="O(N*M) where N and M are the lengths of the strings",
 )  # fmt: skip
 def lcs(ctx: Context, args: Args) -> Reply:
     """Returns the longest common subsequence of two strings."""

@@ -14,13 +14,12 @@ from kvservice.commands.base.arguments import (
     COMPARISONS,
     GETEX_WORDS,
     MSETEX_WORDS,
-    RELEASED_SET_WORDS,
+    PLAIN_SET_WORDS,
     SET_WORDS,
     UNIT_MS,
     check_length,
     expiry_of_option,
     integer,
-    level_of_words,
     string_options,
 )
 from kvservice.commands.base.declare import OF_KEYS, CommandGroup
@@ -45,8 +44,8 @@ from kvservice.keyspace.values import STRING_TYPES, Value, compact
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import MANY_ARGUMENTS, Args
 from kvservice.state_machine import fast_path
+from kvservice.state_machine.behaviour_levels import SET_COMPARES
 from kvservice.state_machine.context import Context
-from replication.feature_level import LEVEL_3
 
 _OF_PART: Final = "O(N) where N is the number of bytes returned"
 _BAD_NUMKEYS: Final = "invalid numkeys value"
@@ -55,7 +54,7 @@ command = CommandGroup("string")
 
 
 # Compiled code runs the common cases (commands/fast_cases).
-@command("get key:0", "readonly fast", keys="RO access", since="1.0.0", level=1)
+@command("get key:0", "readonly fast", keys="RO access", since="1.0.0")
 def get(ctx: Context, args: Args) -> Reply:
     """Returns the string at a key."""
     value = ctx.db.get(args[1])
@@ -91,9 +90,8 @@ def _set_key_access(args: Args) -> str:
     "IFDEQ=ifdeq-digest:integer@8.4.0 | IFDNE=ifdne-digest:integer@8.4.0>@2.6.12] [GET@6.2.0] "
     "[expiration<EX=seconds:integer@2.6.12 | PX=milliseconds:integer@2.6.12 | EXAT=unix-time-seconds:unix-time@6.2.0 | "
     "PXAT=unix-time-milliseconds:unix-time@6.2.0 | KEEPTTL@6.0.0>]", "write denyoom",
-    keys="RW access update variable_flags", since="1.0.0", level=1,
+    keys="RW access update variable_flags", since="1.0.0",
     keeps_values=True, quick=True, key_access_of=_set_key_access,
-    find_level=level_of_words("IFEQ IFNE IFDEQ IFDNE", 3),
 )  # fmt: skip
 def set_(ctx: Context, args: Args) -> Reply:
     """Stores a string, optionally with a condition or an expiry time."""
@@ -112,7 +110,7 @@ def _store(ctx: Context, key: bytes, text: bytes) -> None:
 def set_with_options(ctx: Context, args: Args) -> Reply:
     """Store a string if its condition holds, with an expiry time, and return the old value if GET was given."""
     key = args[1]
-    options = string_options(args, 3, SET_WORDS if ctx.tables.level >= LEVEL_3 else RELEASED_SET_WORDS)
+    options = string_options(args, 3, SET_WORDS if ctx.tables.level >= SET_COMPARES else PLAIN_SET_WORDS)
     expiry_ms = options.expiry_time(ctx, "set")
     words = options.words
     reply: Reply = OK
@@ -155,7 +153,7 @@ def set_until(ctx: Context, key: bytes, value: Value, expiry_ms: int | None) -> 
                 ctx.on_event(EXPIRED, b"expired", key)
 
 
-@command("setnx key:0 value", "write denyoom fast", keys="OW insert", since="1.0.0", level=1, keeps_values=True)
+@command("setnx key:0 value", "write denyoom fast", keys="OW insert", since="1.0.0", keeps_values=True)
 def setnx(ctx: Context, args: Args) -> Reply:
     """Stores a string if the key does not exist."""
     if ctx.db.get(args[1]) is not None:
@@ -166,7 +164,7 @@ def setnx(ctx: Context, args: Args) -> Reply:
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "setex key:0 seconds:integer value", "write denyoom", keys="OW update", since="2.0.0", level=1,
+    "setex key:0 seconds:integer value", "write denyoom", keys="OW update", since="2.0.0",
     keeps_values=True, quick=True,
 )  # fmt: skip
 def setex(ctx: Context, args: Args) -> Reply:
@@ -177,7 +175,7 @@ def setex(ctx: Context, args: Args) -> Reply:
 
 # Compiled code runs the common cases (commands/fast_cases).
 @command(
-    "psetex key:0 milliseconds:integer value", "write denyoom", keys="OW update", since="2.6.0", level=1,
+    "psetex key:0 milliseconds:integer value", "write denyoom", keys="OW update", since="2.6.0",
     keeps_values=True, quick=True,
 )  # fmt: skip
 def psetex(ctx: Context, args: Args) -> Reply:
@@ -186,7 +184,7 @@ def psetex(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command("getset key:0 value", "write denyoom fast", keys="RW access update", since="1.0.0", level=1, keeps_values=True)
+@command("getset key:0 value", "write denyoom fast", keys="RW access update", since="1.0.0", keeps_values=True)
 def getset(ctx: Context, args: Args) -> Reply:
     """Stores a string and returns the old one."""
     old = read_string(ctx, args[1])
@@ -195,7 +193,7 @@ def getset(ctx: Context, args: Args) -> Reply:
     return reply
 
 
-@command("getdel key:0", "write fast", keys="RW access delete", since="6.2.0", level=1, keeps_values=True)
+@command("getdel key:0", "write fast", keys="RW access delete", since="6.2.0", keeps_values=True)
 def getdel(ctx: Context, args: Args) -> Reply:
     """Removes a key and returns the string it held."""
     old = read_string(ctx, args[1])
@@ -210,7 +208,7 @@ def getdel(ctx: Context, args: Args) -> Reply:
 
 @command(
     "getex key:0 [expiration<EX=seconds:integer | PX=milliseconds:integer | EXAT=unix-time-seconds:unix-time | "
-    "PXAT=unix-time-milliseconds:unix-time | PERSIST>]", "write fast", keys="RW access update", since="6.2.0", level=1,
+    "PXAT=unix-time-milliseconds:unix-time | PERSIST>]", "write fast", keys="RW access update", since="6.2.0",
 )  # fmt: skip
 def getex(ctx: Context, args: Args) -> Reply:
     """Returns a string and changes when it expires."""
@@ -254,7 +252,7 @@ class ManyStrings(ManyKeys):
 
 
 @command(
-    "mget key:0+", "readonly fast", keys="RO access", since="1.0.0", level=1, complexity=OF_KEYS,
+    "mget key:0+", "readonly fast", keys="RO access", since="1.0.0", complexity=OF_KEYS,
     tips="request_policy:multi_shard", begin=ManyStrings, begins_from=MANY_ARGUMENTS,
 )  # fmt: skip
 def mget(ctx: Context, args: Args) -> Reply:
@@ -284,7 +282,7 @@ def pairs_of(args: Args, command: str) -> range:
 
 
 @command(
-    "mset key_value(key:0 value)+", "write denyoom", keys="OW update", since="1.0.1", level=1,
+    "mset key_value(key:0 value)+", "write denyoom", keys="OW update", since="1.0.1",
     keeps_values=True, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:all_succeeded",
 )  # fmt: skip
@@ -307,7 +305,7 @@ def _set_pairs(ctx: Context, args: Args) -> None:
 
 
 @command(
-    "msetnx key_value(key:0 value)+", "write denyoom", keys="OW insert", since="1.0.1", level=1,
+    "msetnx key_value(key:0 value)+", "write denyoom", keys="OW insert", since="1.0.1",
     keeps_values=True, complexity=OF_KEYS,
     tips="request_policy:multi_shard response_policy:agg_min",
 )  # fmt: skip
@@ -329,7 +327,7 @@ def _keys_of_msetex(args: Args) -> Sequence[bytes]:
 @command(
     "msetex numkeys:integer data(key:0 value)+ [condition<NX | XX>] [expiration<EX=seconds:integer | "
     "PX=milliseconds:integer | EXAT=unix-time-seconds:unix-time | PXAT=unix-time-milliseconds:unix-time | KEEPTTL>]",
-    "write denyoom", keys="OW update", since="8.4.0", level=3,
+    "write denyoom", keys="OW update", since="8.4.0",
     keeps_values=True, complexity=OF_KEYS, find_keys=_keys_of_msetex,
     tips="request_policy:multi_shard response_policy:all_succeeded",
 )  # fmt: skip
@@ -373,7 +371,7 @@ def check_append(args: Args, length_of: Callable[[bytes], int], bytes_max: int) 
 
 # Not quick: the first APPEND copies the whole string into a buffer that can grow.
 @command(
-    "append key:0 value", "write denyoom fast", keys="RW insert", since="2.0.0", level=1, quick=False,
+    "append key:0 value", "write denyoom fast", keys="RW insert", since="2.0.0", quick=False,
     check_growth=check_append,
 )  # fmt: skip
 def append(ctx: Context, args: Args) -> Reply:
@@ -392,14 +390,14 @@ def append(ctx: Context, args: Args) -> Reply:
     return size + len(text)
 
 
-@command("strlen key:0", "readonly fast", keys="RO", since="2.2.0", level=1)
+@command("strlen key:0", "readonly fast", keys="RO", since="2.2.0")
 def strlen(ctx: Context, args: Args) -> Reply:
     """Returns the length of a string in bytes."""
     return len(raw_of(read_string(ctx, args[1])))
 
 
 @command(
-    "getrange key:0 start:integer end:integer", "readonly", keys="RO access", since="2.4.0", level=1,
+    "getrange key:0 start:integer end:integer", "readonly", keys="RO access", since="2.4.0",
     complexity=_OF_PART,
 )  # fmt: skip
 def getrange(ctx: Context, args: Args) -> Reply:
@@ -421,7 +419,7 @@ def getrange(ctx: Context, args: Args) -> Reply:
 
 
 command.add(
-    getrange, "substr key:0 start:integer end:integer", "readonly", keys="RO access", since="1.0.0", level=1,
+    getrange, "substr key:0 start:integer end:integer", "readonly", keys="RO access", since="1.0.0",
     complexity=_OF_PART, summary="Returns part of a string (GETRANGE's old name).",
 )  # fmt: skip
 
@@ -433,7 +431,7 @@ def check_setrange(args: Args, _length_of: Callable[[bytes], int], bytes_max: in
 
 
 @command(
-    "setrange key:0 offset:integer value", "write denyoom", keys="RW update", since="2.2.0", level=1,
+    "setrange key:0 offset:integer value", "write denyoom", keys="RW update", since="2.2.0",
     complexity="O(N) where N is the number of bytes written", check_growth=check_setrange,
     sizes_after=extending(lambda args: integer(args[2]) + len(args[3]) if args[3] else 0),
 )  # fmt: skip

@@ -19,8 +19,9 @@ from kvservice.node.acl.foreign import without_foreign
 from kvservice.node.acl.rules import NO_CHANNELS, BadRule, User, joined, names_first_argument
 from kvservice.protocol.table import CommandTable
 from kvservice.settings.written_text import read_lines
+from kvservice.state_machine.behaviour_levels import ACL_FILES_NAME_AGGREGATION, ACL_FILES_NAME_JSON_AND_SEARCH
 from kvservice.state_machine.tables.users import Rules, fingerprint
-from replication.feature_level import LEVEL_5, LEVEL_6, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """The size limit of a Kubernetes Secret; enough for some 5,000 users."""
@@ -56,15 +57,9 @@ class FileUsers(NamedTuple):
         takes_damaged: bool = False,
     ) -> FileUsers:
         """Do what ``users_of`` does, in each way."""
-        levels = NEWEST_LEVEL, LEVEL_6, LEVEL_5
+        levels = NEWEST_LEVEL, ACL_FILES_NAME_AGGREGATION - 1, ACL_FILES_NAME_JSON_AND_SEARCH - 1
         read = partial(users_of, table, lines, origin, pubsub_default, takes_damaged=takes_damaged)
         return cls(*[read(level=level) for level in levels])
-
-    def at(self, level: int) -> Rules:
-        """Return the users as a version of that feature level reads them."""
-        if level > LEVEL_6:
-            return self.full
-        return self.at_level_6 if level == LEVEL_6 else self.at_level_5
 
     def with_fingerprint(self, wanted: bytes) -> Rules | None:
         """Return the users in the way that has a fingerprint; None if it is that of another file."""

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvservice.node.acl.rules import NO_DATABASE_RULES, BadRule, is_of_json_or_search
+from kvservice.node.acl.rules import NO_DATABASE_RULES, BadRule
 from kvservice.protocol.table import CommandTable
 from kvservice.protocol.unsupported_types import unsupported_type
-from replication.feature_level import LEVEL_6
+from kvservice.state_machine.behaviour_levels import ACL_FILES_NAME_AGGREGATION, ACL_FILES_NAME_JSON_AND_SEARCH
 
 NAMES: Final = frozenset(
     b"""
@@ -44,15 +44,19 @@ def without_foreign(table: CommandTable, rules: list[bytes], level: int) -> list
     return kept
 
 
+def _is_of_json_or_search(name: bytes) -> bool:
+    return name in (b"@json", b"@search") or name.startswith((b"json.", b"ft."))
+
+
 def _is_foreign(table: CommandTable, word: bytes, level: int) -> bool:
     name = word[1:]
     if word[:1] not in (b"+", b"-"):
         return False
-    if level < LEVEL_6 and is_of_json_or_search(name):
+    if level < ACL_FILES_NAME_JSON_AND_SEARCH and _is_of_json_or_search(name):
         return True
-    if (spec := table.named(name)) is not None:
+    if table.named(name) is not None:
         # A version that lacks this command takes it for one of a module.
-        return is_of_json_or_search(name) and spec.level > level
+        return level < ACL_FILES_NAME_AGGREGATION and name in (b"ft.aggregate", b"ft.tagvals")
     command = name.partition(b"|")[0]
     is_of_module = b"." in command and not command.startswith(b"redan.")
     return name in NAMES or is_of_module or unsupported_type(command) is not None

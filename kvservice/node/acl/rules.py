@@ -20,7 +20,7 @@ from typing import Final
 from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.protocol.name_indexes import PatternIndex
 from kvservice.protocol.table import CommandSpec, CommandTable
-from replication.feature_level import LEVEL_6, OLDEST_LEVEL
+from replication.feature_level import OLDEST_LEVEL, OLDEST_SERVING_LEVEL
 
 READ: Final = 1
 WRITE: Final = 2
@@ -64,11 +64,6 @@ class BadRule(Exception):  # noqa: N818 - said to the client in the words of its
 def digest_of(password: bytes) -> bytes:
     """Return the hash that is stored for a password."""
     return sha256(password).hexdigest().encode()
-
-
-def is_of_json_or_search(name: bytes) -> bool:
-    """Return whether the lower-case name in a rule is one of those that members know from feature level 6 on."""
-    return name in (b"@json", b"@search") or name.startswith((b"json.", b"ft."))
 
 
 class Selector:
@@ -192,11 +187,10 @@ class Selector:
 
     @property
     def level(self) -> int:
-        """The highest feature level of the commands, subcommands and categories that the rules name."""
+        """The highest feature level of the commands and subcommands that the rules name."""
         names = [rule[1:].encode("latin-1") for rule in self._commands]
         specs = [self._table.named(part) for name in names for part in (name, name.partition(b"|")[0])]
-        levels = [spec.level for spec in specs if spec is not None]
-        return max(levels + [LEVEL_6 for name in names if is_of_json_or_search(name)], default=OLDEST_LEVEL)
+        return max([spec.level for spec in specs if spec is not None], default=OLDEST_LEVEL)
 
     # -- showing ------------------------------------------------------------------------------------------------------
 
@@ -378,7 +372,7 @@ class User:
 
     def check_level(self, level: int) -> None:
         """Raise NewerVersionNeeded if a member at this feature level could not parse the rules."""
-        if any(selector.level > level for selector in self.selectors):
+        if any(selector.level > max(level, OLDEST_SERVING_LEVEL) for selector in self.selectors):
             raise NewerVersionNeeded("a command in a rule needs every member of the cluster to run a newer version")
 
     @property

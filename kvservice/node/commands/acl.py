@@ -204,7 +204,7 @@ def _without_password(rule: bytes) -> bytes:
     return (b"#" if rule[:1] == b">" else b"!") + digest_of(rule[1:])
 
 
-@command.internal(AWAIT_USERS, 2, "stale", level=5)
+@command.internal(AWAIT_USERS, 2, "stale")
 def await_users(call: ServerCall, args: Args) -> Pending:
     """Wait until the members of this shard have a revision of the users, for a node of another shard."""
     pending = Pending()

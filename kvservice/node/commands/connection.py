@@ -21,6 +21,7 @@ from kvservice.protocol.reply import OK, PONG, ErrorReply, Pending, Reply, Statu
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
 from kvservice.state_machine.context import Context
+from replication.feature_level import OLDEST_LEVEL
 
 _AT_ANY_TIME = "noscript loading stale fast no_auth allow_busy"
 
@@ -28,7 +29,7 @@ command = CommandGroup("connection", plane=Plane.SERVER)
 
 
 @command(
-    "ping [message]", "fast", since="1.0.0", level=1, plane=Plane.DATA,
+    "ping [message]", "fast", since="1.0.0", level=OLDEST_LEVEL, plane=Plane.DATA,
     tips="request_policy:all_shards response_policy:all_succeeded", while_subscribed=True,
 )  # fmt: skip
 def ping(_ctx: Context, args: Args) -> Reply:
@@ -38,14 +39,14 @@ def ping(_ctx: Context, args: Args) -> Reply:
     return PONG if len(args) == 1 else args[1]
 
 
-@command("echo message", "loading stale fast", since="1.0.0", level=1, plane=Plane.DATA)
+@command("echo message", "loading stale fast", since="1.0.0", level=OLDEST_LEVEL, plane=Plane.DATA)
 def echo(_ctx: Context, args: Args) -> Reply:
     """Returns its argument."""
     return args[1]
 
 
 @command(
-    "time", "loading stale fast", since="2.6.0", level=1, group="server", plane=Plane.DATA,
+    "time", "loading stale fast", since="2.6.0", level=OLDEST_LEVEL, group="server", plane=Plane.DATA,
     tips="nondeterministic_output",
 )  # fmt: skip
 def time(ctx: Context, _args: Args) -> Reply:

@@ -19,7 +19,7 @@ WAIT: Final = b"REDAN.LOCK.WAIT"
 command = CommandGroup(plane=Plane.SERVER)
 
 
-@command.internal(WAIT, 3, "blocking", level=2, checked_as=CheckedAs("set"), slot_keys=at_home)
+@command.internal(WAIT, 3, "blocking", checked_as=CheckedAs("set"), slot_keys=at_home)
 def wait_for_lock(call: ServerCall, args: Args) -> Pending:
     """Take a lock, now or when it is the caller's turn."""
     return call.service.wait_for_lock(call.session, args[1], args[2])

@@ -120,7 +120,7 @@ def total(replies: list[Reply]) -> int:
     return sum(reply for reply in replies if isinstance(reply, int))
 
 
-@command.internal(ASK_SHARD, -3, "stale", level=5)
+@command.internal(ASK_SHARD, -3, "stale")
 def ask_this_shard(call: ServerCall, args: Args) -> Pending:
     """Run a command on all members of this shard, for a node of another shard, and return their replies."""
     pending = Pending()

@@ -62,7 +62,7 @@ _AUTOMATIC: Final = "the nodes monitor each other, and members are changed with 
 command = CommandGroup("sentinel", plane=Plane.SERVER)
 
 # The level of a container holds only for ACL rules that name it. Its subcommands work at any level.
-command.container("sentinel", "Commands about the members, as Redis Sentinel has them.", HELP, since="2.8.4", level=3)
+command.container("sentinel", "Commands about the members, as Redis Sentinel has them.", HELP, since="2.8.4")
 
 
 @command("sentinel|get-master-addr-by-name master-name", _FLAGS, since="2.8.4", complexity=_OF_MEMBERS)

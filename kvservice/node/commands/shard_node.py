@@ -19,7 +19,7 @@ NODE: Final = b"REDAN.SHARD.NODE"
 command = CommandGroup(plane=Plane.SERVER)
 
 
-@command.internal(NODE, 1, "fast", level=3)
+@command.internal(NODE, 1, "fast")
 def _describe(call: ServerCall, _args: Args) -> Reply:
     budget = call.node.budget
     # A cache is always full, and makes room by evicting.

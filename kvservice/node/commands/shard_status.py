@@ -20,4 +20,4 @@ def _waiting(call: ServerCall, _args: Args) -> Reply:
 
 @command.derived
 def _specs(_table: CommandTable) -> list[CommandSpec]:
-    return [CommandSpec(WAITING.decode().lower(), _waiting, 1, plane=Plane.SERVER, level=3, asked_of_leader=True)]
+    return [CommandSpec(WAITING.decode().lower(), _waiting, 1, plane=Plane.SERVER, asked_of_leader=True)]

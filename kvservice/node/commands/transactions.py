@@ -17,6 +17,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply
 from kvservice.protocol.table import Args, Plane
+from replication.feature_level import OLDEST_SERVING_LEVEL
 
 _AT_ANY_TIME: Final = "noscript loading stale fast allow_busy"
 
@@ -47,13 +48,13 @@ command.add(
     quick=True, needs_connection=True, summary="Discards the commands that were queued since MULTI.",
 )  # fmt: skip
 command.add(
-    _taken_before, "watch key:0+", _AT_ANY_TIME, keys="RO", since="2.2.0", level=2,
+    _taken_before, "watch key:0+", _AT_ANY_TIME, keys="RO", since="2.2.0", level=OLDEST_SERVING_LEVEL,
     complexity="O(N) where N is the number of keys named",
     quick=True, needs_connection=True, summary="Makes the next EXEC fail if one of the keys changes.",
 )  # fmt: skip
 
 
-@command("unwatch", _AT_ANY_TIME, since="2.2.0", level=2, needs_connection=True)
+@command("unwatch", _AT_ANY_TIME, since="2.2.0", level=OLDEST_SERVING_LEVEL, needs_connection=True)
 def unwatch(_call: ServerCall, _args: Args) -> Reply:
     """Stops watching all keys.
 

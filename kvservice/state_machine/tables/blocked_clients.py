@@ -45,12 +45,13 @@ from kvservice.keyspace.pausing import each_of, pause
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
+from kvservice.state_machine.behaviour_levels import POPS_ARE_KEPT_UNTIL_CONFIRMED
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.state_machine.tables.request_ids import RequestIdTable, as_sent, digest_of, is_same_id
 from kvservice.state_machine.tables.retries import without_age
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from kvservice.structures import COLLECTIONS
-from replication.feature_level import LEVEL_6, LEVEL_8
+from replication.feature_level import LEVEL_8
 from replication.wiring import unconnected
 
 if TYPE_CHECKING:
@@ -393,7 +394,7 @@ class BlockedClientTable:
                     self._end_with_repetitions(wait, reply)
         context.db = db
         given = self._given
-        is_limited = context.tables.level < LEVEL_6
+        is_limited = context.tables.level < POPS_ARE_KEPT_UNTIL_CONFIRMED
         while is_limited and given and (len(given) > GIVEN_MAX or given[0].stamp_ms < stamp_ms - GIVEN_MS):
             self._count(given.popleft().wait, -1)
         return replies
@@ -505,7 +506,7 @@ class BlockedClientTable:
         The newest comes first. The caller puts their data back, and revokes these replies through ``on_take_back``.
         """
         gone = self._take_kept(lambda given: given.wait.life == life and not given.may_be_delivered)
-        if level >= LEVEL_6:
+        if level >= POPS_ARE_KEPT_UNTIL_CONFIRMED:
             # The index errs upwards, and the node may be alive. It can still report that a client has left.
             self._given += [given._replace(may_be_delivered=True) for given in gone if given.entry <= index]
         offers = [*filter(None, map(self.take_offer, [name for name in self._offers if name.startswith(life)]))]

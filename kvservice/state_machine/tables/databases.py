@@ -7,7 +7,6 @@ it. From feature level 4 on, the leader writes this number into the log instead 
 from __future__ import annotations
 
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
-from replication.feature_level import LEVEL_4
 
 
 class DatabaseCount:
@@ -37,4 +36,4 @@ class DatabaseCount:
         self.value = other.value
 
 
-register(DatabaseCount, TableFormat("databases", 15, level=LEVEL_4))
+register(DatabaseCount, TableFormat("databases", 15, level=4))

@@ -14,7 +14,6 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
-from replication.feature_level import LEVEL_5
 from replication.wiring import unconnected
 
 SILENT_SECONDS_MAX: Final = 15
@@ -91,4 +90,4 @@ class ImportTable:
         self.set(other.running)
 
 
-register(ImportTable, TableFormat("running import", 17, level=LEVEL_5))
+register(ImportTable, TableFormat("running import", 17, level=5))

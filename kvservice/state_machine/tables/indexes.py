@@ -11,7 +11,6 @@ from msgspec import msgpack
 
 from kvservice.search.definitions import Definition
 from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
-from replication.feature_level import LEVEL_6
 
 Meaning = Definition | bytes
 """What a name stands for: a definition, or for an alias the name of its index."""
@@ -122,4 +121,4 @@ def _record(name: bytes, meaning: Meaning) -> Record:
     return [name, msgpack.encode(meaning)]
 
 
-register(IndexTable, TableFormat("indexes", 18, level=LEVEL_6))
+register(IndexTable, TableFormat("indexes", 18, level=6))

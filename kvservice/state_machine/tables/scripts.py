@@ -18,8 +18,8 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
+from kvservice.state_machine.behaviour_levels import SCRIPTS_ARE_ORDERED_BY_USE
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
-from replication.feature_level import LEVEL_3
 
 PASSING_MAX: Final = 500
 RECENT_MAX: Final = 100
@@ -76,18 +76,18 @@ class Scripts:
         script = self._scripts.get(digest.lower())
         return None if script is None else script.source
 
-    def needs_keeping(self, digest: bytes, level: int) -> bool:
+    def needs_keeping(self, digest: bytes) -> bool:
         """Return whether the use of a script must be logged, because it is unknown or was logged long ago. Hot path."""
         number = self._passing.get(digest)
         if number is None:
             return digest not in self._scripts
         # Only new scripts cause evictions. Without any, many scripts in use would keep logging each other forever.
-        return number < self._last_new_number and self._last_number - number >= RECENT_MAX and level >= LEVEL_3
+        return number < self._last_new_number and self._last_number - number >= RECENT_MAX
 
     def keep(self, source: bytes, is_lasting: bool, level: int) -> None:
         """Cache a script as the most recently used one."""
         digest = script_digest(source)
-        known, is_by_use = self._scripts.get(digest), level >= LEVEL_3
+        known, is_by_use = self._scripts.get(digest), level >= SCRIPTS_ARE_ORDERED_BY_USE
         if known is not None and (known.is_lasting or not (is_lasting or is_by_use)):
             return
         self._drop(digest)
@@ -130,7 +130,7 @@ class Scripts:
         source, is_lasting = record
         if type(source) is not bytes or type(is_lasting) is not bool:
             raise ValueError("a script record must have a source and a flag")
-        self.keep(source, is_lasting, LEVEL_3)
+        self.keep(source, is_lasting, SCRIPTS_ARE_ORDERED_BY_USE)
 
     def take(self, other: Scripts) -> None:
         """Replace the content with that of another table."""

@@ -53,7 +53,6 @@ def test_command_arity_and_key_positions_are_derived_from_syntax(syntax, arity, 
         (frob, "frob [STORE=key:0]", {"level": 3, "keys": "OW update"}, "find_keys="),
         (frob, "frob key:0 [STORE=key:1]", {"level": 3, "keys": "RO access, OW update"}, "find_keys="),
         (frob, "frob key:0", {"level": 3, "keys": "RW updte"}, "unknown key flag"),
-        (frob, "frob key:0", {"keys": "RW update"}, "level="),
         (lambda _ctx, _args: None, "frob", {"level": 3}, "docstring"),
     ],
 )

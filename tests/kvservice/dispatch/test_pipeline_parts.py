@@ -288,7 +288,13 @@ def test_follower_sizes_parts_of_scripts_by_the_time_that_the_leader_reports(is_
     follower.connections.submit(client := pipelining_peer(follower), [SCRIPT] * 100, None)
     sizes = []
     while len(sizes) < 2:
-        cluster.step()
+        # The follower does not apply the entries, so it has the replies from the leader.
+        cluster.turn()
+        link_from(cluster, "n2").carry()
+        cluster.turn()
+        cluster.commit()
+        cluster.end_rounds()
+        cluster.pass_time()
         sizes += [len(replies)] if (replies := client.taken()) else []
     # Without a report, the size stays about the same. Admitting the commands takes real time, which counts too.
     assert sizes == [16, 4] if is_reported else sizes[0] >= sizes[1] > 0

@@ -12,8 +12,7 @@ from kvservice.commands.internal.versions import LOOK
 from kvservice.grpc.session import ApiSession
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
-from replication.feature_level import OLDEST_LEVEL
-from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
+from tests.kvservice.grpc.local_node import Client, LocalNode, serving
 from tests.kvservice.grpc.test_txn import plain, request_of
 from tests.kvservice.grpc.test_users import add, basic, told
 
@@ -109,10 +108,3 @@ async def test_acl_permissions_for_version_of_key_and_for_its_content_are_checke
         await add(running, name.encode(), b"on", b">pw", *rules.split())
         calls = (("Get", WITH_CONTENT), ("Get", WITHOUT_CONTENT), ("Txn", compare))
         assert (name, [await told(client, *call, basic(name)) for call in calls]) == (name, expected)
-
-
-async def test_grpc_get_with_key_version_is_rejected_until_all_nodes_are_upgraded(node: Node) -> None:
-    running, client = node
-    await client.execute(b"SET", b"k", b"v")
-    running.machine.reported_level = OLDEST_LEVEL
-    assert (await failure_of(client.kv.Get(WITH_CONTENT))).reason == "NEWER_VERSION_NEEDED"

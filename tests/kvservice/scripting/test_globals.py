@@ -48,10 +48,8 @@ def test_lua_unpack_has_same_argument_limit_as_redis(engine, range_, count_max):
     assert answer(engine, source % (count_max + 1), echo) == TOO_MANY
 
 
-def test_redis_version_reported_to_lua_scripts_depends_on_cluster_version(engine):
-    for level, expected in (2, [b"7.2.5", 0x070205]), (3, [b"7.4.5", 0x070405]):
-        engine.set_level(level)
-        assert answer(engine, "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}") == expected
+def test_lua_scripts_see_the_redis_version(engine):
+    assert answer(engine, "return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM}") == [b"7.4.5", 0x070405]
 
 
 def test_lua_double_reply_preserves_negative_zero(engine):

@@ -15,7 +15,7 @@ from kvservice.search import filters, ranking
 from kvservice.search.content import unpack
 from kvservice.search.defaults import DIALECTS
 from kvservice.state_machine.tables.registry import FeatureLevel
-from replication.feature_level import LEVEL_6, LEVEL_7
+from replication.feature_level import LEVEL_7
 from tests.harness.sizes import sized
 from tests.kvservice.search.indexed_node import IndexedNode
 from tests.kvservice.search.test_index_users import FORMS
@@ -189,27 +189,11 @@ def test_unsupported_default_of_queries_is_refused(setting):
     assert "must be one of" in IndexedNode().say(f"CONFIG SET search-default-{setting}")
 
 
-def with_older_member(*lines, level=LEVEL_6):
+def with_older_member(*lines, level):
     node = IndexedNode(*lines)
     node.machine.reported_level = node.machine.tables.of(FeatureLevel).value = level
     node.client.is_trusted = True
     return node
-
-
-def test_defaults_of_queries_cannot_change_while_a_member_would_ignore_them():
-    node = with_older_member()
-    assert "newer version" in node.say("CONFIG SET search-default-scorer BM25STD")
-    assert "newer version" in node.say("CONFIG SET search-default-dialect 2")
-    assert node.say("CONFIG SET search-default-scorer '' search-default-dialect 1") == "OK"
-
-
-@pytest.mark.parametrize("form", FORMS)
-def test_ranking_and_aggregation_are_refused_on_every_route_until_all_members_have_them(form):
-    node = with_older_member(*TEXTS)
-    for call in [*(f"FT.SEARCH i {query}" for query in ASKING), "FT.AGGREGATE i *", "FT.TAGVALS i t"]:
-        replies = [node.say(command) for command in FORMS[form](call.encode().split())]
-        assert "newer version" in str(replies), call
-    assert not [entry for entry in node.driver.log if b"FT.AGGREGATE" in entry.payload or b"FT.TAG" in entry.payload]
 
 
 @pytest.mark.parametrize("call", ["FT.SEARCH i oar WITHSCORES", "FT.AGGREGATE i oar ADDSCORES"])

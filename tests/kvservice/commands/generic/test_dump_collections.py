@@ -21,10 +21,10 @@ from kvservice.commands.generic.dump import (
 )
 from kvservice.errors import RequestError
 from kvservice.keyspace.encoding_limits import EncodingLimits
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import ErrorReply, Reply, Status
 from kvservice.rdb.listpack import listpack_of
 from kvservice.rdb.strings import encoded_string, encoded_strings
+from kvservice.state_machine.behaviour_levels import RESTORE_TAKES_COLLECTIONS
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.structures import Collection, Hash, List, Set, SortedSet, Stream
 from tests.harness.inprocess import InProcess
@@ -190,7 +190,7 @@ def test_restore_command_handles_corrupt_stream_payloads_without_internal_error(
 
 def test_restore_command_rejects_collections_in_cluster_too_old_to_support_them(ours: InProcess) -> None:
     payload = payload_of(b"\x01\x01\x01a")
-    assert level_of([b"RESTORE", b"k", b"0", payload]) == COLLECTIONS_LEVEL
+    assert level_of([b"RESTORE", b"k", b"0", payload]) == RESTORE_TAKES_COLLECTIONS
     ours.context.tables = StateTables()
     assert refusal(ours, payload) == f"ERR {BAD_FORMAT}"
     assert refusal(ours, payload[:-1] + b"?") == f"ERR {BAD_CHECKSUM}"

@@ -92,6 +92,7 @@ def test_wait_returns_zero_after_write_that_may_or_may_not_have_been_applied(
     name: str, line: str, none: object, enough: object
 ) -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED)
+    cluster.settle()
     node = cluster.nodes[name]
     peer = node.peer()
     node.send(peer, "INCR k")
@@ -102,6 +103,7 @@ def test_wait_returns_zero_after_write_that_may_or_may_not_have_been_applied(
         link = link_from(cluster, name)
         link.carry()
         link.cut()
+        cluster.pass_time(2.0)
     cluster.settle()
     assert issubclass(error_of(peer), OutcomeUnknownError)
     for sent in (line, "GET j", line):

@@ -10,6 +10,7 @@ import pytest
 from kvservice.commands.generic.dump import payload_of
 from kvservice.commands.scripting.functions import OPCODE_BEFORE_7, sources_of
 from kvservice.errors import RequestError
+from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import OK, ErrorReply, Reply, Verbatim
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.libraries import Libraries
@@ -193,7 +194,11 @@ LENIENT = "#!lua name=old\nlocal floor = math.floor redis.register_function('f',
 
 
 def test_function_library_loaded_by_older_release_still_works_after_upgrade(node: FakeNode) -> None:
-    assert ask(node, "FUNCTION", "LOAD", LENIENT) == b"old"
+    strict = LENIENT.replace("math.floor", "nil")
+    assert ask(node, "FUNCTION", "LOAD", strict) == b"old"
+    # An older leader logged the lenient source in the same way.
+    [kept] = decode_commands(node.payloads()[-1])
+    node.replica.client.ask(0, [[LENIENT.encode() if word == strict.encode() else word for word in kept]], list)
     assert ask(node, "FUNCTION", "FLUSH", "sync", "x") == "ERR FUNCTION FLUSH only supports SYNC|ASYNC option"
     node.machine.tables.of(FeatureLevel).raise_to(3)
     assert "nonexistent global variable 'math'" in ask(node, "FUNCTION", "LOAD", "REPLACE", LENIENT)
@@ -242,10 +247,5 @@ def test_script_sees_same_redis_version_as_info(node: FakeNode) -> None:
         ["FUNCTION", "LOAD", ONE.replace(b"=one", b'="one"')],
     ],
 )
-def test_shebang_syntax_unknown_to_older_nodes_is_rejected_until_all_nodes_are_upgraded(
-    node: FakeNode, command: list[str]
-) -> None:
-    assert ask(node, "EVAL", "#!lua flags=no-writes\nreturn 'a'", "0") == b"a"
-    assert "newer version" in ask(node, *command)
-    node.machine.tables.of(FeatureLevel).raise_to(3)
+def test_shebang_may_have_quotes_or_an_empty_list_of_flags(node: FakeNode, command: list[str]) -> None:
     assert not isinstance(ask(node, *command), str)

@@ -76,7 +76,6 @@ def test_log_of_level_2_evicts_the_oldest_script_even_if_it_is_logged_again() ->
     node = node_at(LEVEL_3 - 1)
     keep_again = [b"REDAN.SCRIPT.KEEP", b"passing", SOURCE.encode()]
     run(node, f"EVAL {SOURCE} 0", *others(0, PASSING_MAX - 1), f"EVALSHA {DIGEST} 0")
-    assert b"".join(node.payloads()).count(SOURCE.encode()) == 1
     # Released leaders log a script twice if two calls of one batch bring it.
     node.replica.client.ask(0, [keep_again], lambda _replies: None)
     assert texts(run(node, *others(1000, 1), f"EVALSHA {DIGEST} 0")) == [1000, NOSCRIPT]

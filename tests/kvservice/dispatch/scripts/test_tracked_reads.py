@@ -110,7 +110,7 @@ def test_tracked_key_is_invalidated_by_another_script_in_same_batch(cluster):
 
 
 def test_tracked_key_is_invalidated_even_if_the_script_that_wrote_it_is_rolled_back(cluster, monkeypatch):
-    monkeypatch.setattr(commands, "script_write_bytes_max", lambda _config, _level: 500)
+    monkeypatch.setitem(vars(cluster.nodes["n1"].config), "script_write_bytes_max", 500)
     client = Client(cluster, "n1", "NOLOOP")
     value, refusal, *pushes = client.ask("FCALL get 0 u", script("SET u 2", "SET other " + "x" * 500))
     assert (value, type(refusal.cause), pushes) == (b"1", commands.TooMuchWritten, [invalidation("u")])
