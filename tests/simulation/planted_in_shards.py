@@ -225,7 +225,7 @@ MISTAKES: Final = {
         MOVING._replace(lockers=5),
     ),
     "lets the owner choose the read mode of a relayed read": Mistake(
-        lambda: rewritten(relay.Relay._request_of, "self.replica.read_modes.is_stale(session)", "session.is_stale"),
+        lambda: rewritten(relay.Relay._request_of, "self._read_modes.is_stale(session)", "session.is_stale"),
         ("linearizability", "order within a slot"),
         MOVING._replace(nodes=3, faults=("transfer", "partition"), readers=6, stale_nodes=True),
     ),
