@@ -34,7 +34,7 @@ START = str(ROOT / "helm" / "redan" / "files" / "start.py")
 
 @pytest.mark.parametrize(
     ("program", "module"),
-    [(SERVE, "kvservice.cli.settings"), (SERVE, "kvservice.process.server"), (START, "argparse"), (START, "uvloop")],
+    [(SERVE, "kvservice.cli.program"), (SERVE, "kvservice.process.server"), (START, "argparse"), (START, "uvloop")],
 )
 def test_sigterm_during_module_import_exits_cleanly(program: str, module: str, tmp_path: Path) -> None:
     (tmp_path / "replicas").write_text("1")
