@@ -22,7 +22,7 @@ RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf \
     && grep --extended-regexp '^(cython|setuptools)==' requirements-dev.lock >builder.lock \
     && /opt/build/bin/pip install --no-deps --requirement builder.lock \
     && /opt/build/bin/pip download --no-deps --only-binary :all: --dest /wheels --requirement requirements.lock
-COPY LICENSE MANIFEST.in README.md build_inputs.py compiled_modules.py pyproject.toml setup.py ./
+COPY LICENSE MANIFEST.in README.md compiled_modules.py pyproject.toml setup.py ./
 COPY proto/redan proto/redan
 COPY clients/python clients/python
 COPY persistence persistence

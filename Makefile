@@ -89,7 +89,7 @@ export PYTHONDONTWRITEBYTECODE :=
 .DELETE_ON_ERROR:
 
 .PHONY: program
-program: ## Everyday: Install Redan and its pinned dependencies into .venv; as root, also install a compiler
+program: ## Everyday: Install Redan and its pinned dependencies into .venv; also a compiler, if there is none
 	@install/program
 
 .PHONY: install
@@ -313,7 +313,7 @@ test-image: install chart-tools image ## More tests: Test the image under runc w
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/image $(PYTEST_ARGS)
 
 .PHONY: test-platforms
-test-platforms: debian-deployment ## More tests: Try `make run` and `make test` on a bare Debian 13 and 12, and on Python 3.14; needs root
+test-platforms: debian-deployment ## More tests: Try `make run` and `make test` on a bare Debian 13 and 12 and on Python 3.14, and pip and a wheel; needs root
 	$(BIN)/python -m tests.platforms $(PLATFORMS)
 
 .PHONY: pytest
@@ -420,7 +420,6 @@ release: chart-tools ## Release: Build wheels, image, chart and notes of this co
 .PHONY: lock
 lock: ## Generated files: Write the lock files from the installed versions
 	$(BIN)/python .ci/locks/write_locks.py
-	if [ -x build/uv/bin/uv ]; then $(BIN)/python .ci/locks/write_locks.py installer; fi
 	if [ -x build/chart-tools/venv/bin/python ]; then build/chart-tools/venv/bin/python .ci/locks/write_locks.py chart; fi
 	if [ -x build/user-tools/venv/bin/python ]; then build/user-tools/venv/bin/python .ci/locks/write_locks.py user; fi
 	if [ -x build/user-tools/arq/bin/python ]; then build/user-tools/arq/bin/python .ci/locks/write_locks.py arq; fi

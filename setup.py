@@ -1,10 +1,10 @@
 """Build the compiled modules, and package the client so that it shares no file with the distribution `redan-client`.
 
-compiled_modules.py says which modules this machine can build. The others are left out, because each has a Python
-fallback. An error in a module that can be built fails the build. build_inputs.py says which modules are up to date.
+compiled_modules.py finds the modules and their libraries. Cython and setuptools decide what to build again.
 """
 
 import gc
+import json
 import os
 import re
 import shutil
@@ -19,10 +19,12 @@ from setuptools.errors import CCompilerError
 # A build backend runs this file without its folder in sys.path.
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 
-from build_inputs import C_FILES, binary_of, c_file_of
-from compiled_modules import SHARED_MODULE, SWITCH_ADVICE, Plan, make_plan, prerequisites_in
+import compiled_modules
+from compiled_modules import C_FILES, INSTALLED, MODULES, SHARED_MODULE, changed_since, source_digests
 
-PACKAGES = ("kvservice", "replication", "persistence")
+BINARIES = compiled_modules.BINARIES / sys.implementation.cache_tag
+TOOLCHAIN = BINARIES / "toolchain"
+TRANSLATED = C_FILES / "translated.json"
 FLAGS = [
     "-g0",
     "-fno-plt",
@@ -58,112 +60,85 @@ CYTHON_OPTIONS = {
 }
 
 
-def extensions(plan: Plan) -> list[Extension]:
-    """Translate the modules that can be built to C files in build/, and return them."""
-    if plan.obstacle:
-        print(f"redan: {plan.notice()}", file=sys.stderr)
-    if not plan.flags:
-        return []
-    flags_of = plan.flags | {SHARED_MODULE: []}
-    translate(list(flags_of))
-    modules = [
-        Extension(
-            name,
-            [str(c_file_of(name).path)],
-            include_dirs=[str(source_of(name).parent)],
-            extra_compile_args=[
-                *(FULL_OPTIMIZATION if name in FULLY_OPTIMIZED else ["-O1"]),
-                *FLAGS,
-                *(flag for flag in flags if not flag.startswith(("-l", "-L", "-Wl,"))),
-            ],
-            extra_link_args=flags,
-        )
-        for name, flags in flags_of.items()
-    ]
-    # Compile the largest modules first, so that the parallel build does not end with one long job and idle cores.
-    return sorted(modules, key=lambda extension: os.path.getsize(extension.sources[0]), reverse=True)
-
-
-def source_of(module: str) -> Path:
-    """Return the .pyx file of a module."""
-    return Path(*module.split(".")).with_suffix(".pyx")
-
-
-def translate(modules: list[str]) -> None:
-    """Write the C files of the modules whose Cython sources have changed."""
-    import Cython
-    from Cython.Build import cythonize
-    from Cython.Build.Dependencies import create_dependency_tree
-    from Cython.Compiler.Errors import CompileError
-
-    # A new .pxd file changes a module that has not read it before.
-    declarations = sorted(str(path) for package in PACKAGES for path in Path(package).rglob("*.pxd"))
-    settings = (Cython.__version__, CYTHON_OPTIONS, declarations)
-    changed = [name for name in modules if not c_file_of(name).is_current(settings)]
-    if not changed:
-        return
-    for name in changed:
-        c_file_of(name).begin()
+def extension(name: str, flags: list[str]) -> Extension:
+    """Return how to build a module with the flags of its libraries."""
     # The shared module has no source, so Cython is told where to write it, below its build folder.
-    sources = {name: source_of(name).with_suffix(".c" if name == SHARED_MODULE else ".pyx") for name in changed}
+    source = MODULES.get(name) or Path(*SHARED_MODULE.split(".")).with_suffix(".c")
+    return Extension(
+        name,
+        [str(source)],
+        include_dirs=[str(source.parent)],
+        # Cython finds the headers that a source names, but not those that they include.
+        depends=[str(header) for header in source.parent.glob("*.h")],
+        extra_compile_args=[
+            *(FULL_OPTIMIZATION if name in FULLY_OPTIMIZED else ["-O1"]),
+            *FLAGS,
+            *(flag for flag in flags if not flag.startswith(("-l", "-L", "-Wl,"))),
+        ],
+        extra_link_args=flags,
+    )
+
+
+def translate(extensions: list[Extension]) -> None:
+    """Replace the sources of the modules with C files, and write those that are out of date."""
+    from Cython.Build import cythonize
+
+    digests, changed = source_digests(), changed_since(TRANSLATED)
+    # Cython notices neither other options nor a .pxd file that is gone.
+    is_forced = "setup.py" in changed or any(name.endswith(".pxd") and name not in digests for name in changed)
+    if not is_forced:
+        # Cython and setuptools compare times, but tar and rsync give a changed file a time in the past.
+        for name in digests.keys() & changed:
+            os.utime(name)
     # Cython builds large trees of objects, and would spend a good part of its time in the garbage collector.
     gc.set_threshold(100_000)
-    try:
-        cythonize(
-            [Extension(name, [str(source)]) for name, source in sources.items()],
-            build_dir=str(C_FILES),
-            nthreads=os.cpu_count() or 1,
-            **CYTHON_OPTIONS,
-        )
-    except CompileError as error:
-        sys.exit(f"redan: Cython cannot translate {error}. {SWITCH_ADVICE}")
-    finally:
-        # Cython copies headers beside the C files, where they would hide later changes of the originals.
-        for header in C_FILES.rglob("*.h"):
-            header.unlink()
-    for name, source in sources.items():
-        read = () if name == SHARED_MODULE else create_dependency_tree().all_dependencies(str(source))
-        # Cython's version stands for its own files, which lie elsewhere in each isolated build.
-        own = [file for file in read if not Path(file).resolve().is_relative_to(Path(Cython.__file__).resolve().parent)]
-        c_file_of(name).finish(settings, map(os.path.relpath, own))
+    options = {"build_dir": str(C_FILES), "nthreads": os.cpu_count() or 1, "force": is_forced}
+    translated = {module.name: module for module in cythonize(extensions, **options, **CYTHON_OPTIONS)}
+    # Cython copies headers beside the C files, where they would hide the originals.
+    for header in C_FILES.rglob("*.h"):
+        header.unlink()
+    TRANSLATED.write_text(json.dumps(digests))
+    for module in extensions:
+        module.sources = translated[module.name].sources
+        module.depends = [*translated[module.name].depends, str(TOOLCHAIN)]
 
 
-class CompileChanged(build_ext):
-    """Compiles the modules whose inputs have changed, in parallel.
-
-    It starts no further module after an error, so that the error is printed last.
-    """
+class BuildModules(build_ext):
+    """Builds in build/modules, and copies from there. For `pip install -e`, setuptools would use a temporary folder."""
 
     command_name = "build_ext"
     """The name under which setuptools looks up the options."""
+    plan: compiled_modules.Plan
     has_failed = False
-    plan: Plan
 
-    def build_extension(self, extension: Extension) -> None:
-        """Compile and link one module, unless an earlier build in this folder has done so from the same inputs."""
-        if self.has_failed:
+    def run(self) -> None:
+        """Build the modules that are out of date, and copy all into the source tree or the wheel."""
+        digests = source_digests()
+        BINARIES.mkdir(parents=True, exist_ok=True)
+        if not TOOLCHAIN.exists() or TOOLCHAIN.read_text() != self.plan.toolchain:
+            TOOLCHAIN.write_text(self.plan.toolchain)
+        translate(self.extensions)
+        # Compile the largest modules first, so that the parallel build does not end with one long job and idle cores.
+        self.extensions.sort(key=lambda module: os.path.getsize(module.sources[0]), reverse=True)
+        wheel, self.build_lib = self.build_lib, str(BINARIES)
+        super().run()
+        self.build_lib = wheel
+        if self.inplace:
+            INSTALLED.write_text(json.dumps(digests))
             return
-        built = Path(self.get_ext_fullpath(extension.name))
-        kept = binary_of(extension.name, built.name)
-        system_files = self.plan.system_files[extension.name]
-        flags = (self.compiler.compiler_so, self.compiler.linker_so, self.compiler.include_dirs)
-        settings = (self.plan.compiler, flags, extension.extra_compile_args, extension.extra_link_args, system_files)
-        if kept.is_current(settings):
+        for module in self.extensions:
+            built = Path(self.get_ext_fullpath(module.name))
             built.parent.mkdir(parents=True, exist_ok=True)
-            # A running node may have mapped the file, so it must be replaced and not overwritten.
-            built.unlink(missing_ok=True)
-            shutil.copy(kept.path, built)
-            return
-        kept.begin()
-        rule = kept.path.with_suffix(".d")
-        extension.extra_compile_args = [*extension.extra_compile_args, "-MD", "-MF", str(rule)]
+            shutil.copy(BINARIES / built.relative_to(wheel), built)
+
+    def build_extension(self, module: Extension) -> None:
+        """Compile a module, unless another has failed: its error is then printed last."""
         try:
-            super().build_extension(extension)
-        except CCompilerError as error:
+            if not self.has_failed:
+                super().build_extension(module)
+        except CCompilerError:
             self.has_failed = True
-            raise CCompilerError(f"{extension.name} does not compile. {SWITCH_ADVICE}") from error
-        shutil.copy(built, kept.path)
-        kept.finish(settings, [*system_files, *prerequisites_in(rule.read_text())])
+            raise
 
 
 def description() -> str:
@@ -193,12 +168,16 @@ class KeepClientApart(build_py):
 
 # Cython's worker processes may import this file, and must not run setup() again.
 if __name__ == "__main__":
-    CompileChanged.plan = make_plan()
+    try:
+        BuildModules.plan = plan = compiled_modules.make_plan()
+    except compiled_modules.CannotBuildError as error:
+        sys.exit(f"redan: {error}")
+    if plan.notice():
+        print(f"redan: {plan.notice()}", file=sys.stderr)
     setup(
-        ext_modules=extensions(CompileChanged.plan),
-        cmdclass={"build_ext": CompileChanged, "build_py": KeepClientApart},
-        # `force` turns off setuptools' timestamp check, which misses changes to C headers and flags.
-        options={"build_ext": {"parallel": os.cpu_count(), "force": True}},
+        ext_modules=[extension(name, flags) for name, flags in plan.flags.items()],
+        cmdclass={"build_ext": BuildModules, "build_py": KeepClientApart},
+        options={"build_ext": {"parallel": os.cpu_count()}},
         long_description=description(),
         long_description_content_type="text/markdown",
     )

@@ -19,10 +19,11 @@ async def install_packages(folder: Path, wanted: list[str]) -> None:
     stamp, names = folder / "installed", ", ".join(wanted)
     if stamp.exists() and stamp.read_text() == names:
         return
-    print(f"install: {names} from conda-forge", flush=True)
     shutil.rmtree(folder, ignore_errors=True)
     specifications = [f"{package.replace('=', ' ')}.*" for package in wanted]
     packages = await solve(["conda-forge"], specifications, virtual_packages=VirtualPackage.detect())
+    megabytes = sum(package.size or 0 for package in packages) / 1e6
+    print(f"install: {names} from conda-forge, {megabytes:.0f} MB to download", flush=True)
     await install(packages, folder, show_progress=False)
     stamp.write_text(names)
 

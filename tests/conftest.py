@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
+from compiled_modules import INSTALLED, changed_since
 from tests.harness.sizes import examples
 
 # Tests start hundreds of nodes. Where the environment forbids byte code, each would compile for seconds.
@@ -32,6 +33,14 @@ settings.register_profile(
 )
 settings.register_profile("same-examples", settings.get_profile("new-examples"), derandomize=True)
 settings.load_profile("same-examples")
+
+
+def pytest_sessionstart() -> None:
+    """Refuse to test stale compiled modules, which would hide an edit even of a .py file."""
+    uncompiled = tuple(name.replace(".", "/") for name in os.environ.get("TEST_UNCOMPILED", "").split(",") if name)
+    changed = [name for name in changed_since(INSTALLED) if not (name.startswith(uncompiled) and name.endswith(".py"))]
+    if changed:
+        raise pytest.UsageError(f"{changed[0]} has changed since the modules were compiled; run `make install`")
 
 
 def pytest_collection_finish() -> None:

@@ -37,8 +37,6 @@ def test_server_package_description_is_readme_without_relative_links(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.chdir(ROOT)
-    # Cython would translate every module first.
-    monkeypatch.setenv("REDAN_COMPILED", "no")
     monkeypatch.setattr(sys, "path", sys.path.copy())
     with mock.patch("setuptools.setup") as setup:
         runpy.run_path("setup.py", run_name="__main__")

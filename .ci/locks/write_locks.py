@@ -9,8 +9,6 @@ Guarantees: requirements.lock holds exactly the program's run-time dependencies,
 Leaves to the caller: putting the wanted versions into the environment first.
 """
 
-import re
-import subprocess
 import sys
 import tomllib
 from importlib.metadata import distribution
@@ -29,7 +27,6 @@ LOCKS = {
     "mem0": (".ci/locks/user-tools/mem0.lock", "mem0 and what it needs"),
     "console": (".ci/locks/console-tools/requirements.lock", "Tools for the HTTP API"),
     "s3": (".ci/locks/s3-tools/requirements.lock", "The S3 server of tests"),
-    "installer": (".ci/locks/uv.lock", "The installer of Python packages"),
     "wheel": (".ci/locks/wheel-tools/requirements.lock", "Tools for wheels"),
 }
 """The lock file and its header text, for each dependency group in pyproject.toml."""
@@ -53,14 +50,6 @@ def closure(requirements: list[str]) -> dict[str, str]:
     return pins
 
 
-def pins_with_hashes(requirements: list[str]) -> dict[str, str]:
-    """Return name and version of requirements, each version followed by the hashes of its files in the index."""
-    options = ["--no-config", "--no-cache", "--generate-hashes", "--no-header", "--no-annotate"]
-    command = [str(ROOT / "build/uv/bin/uv"), "pip", "compile", *options, "-"]
-    compiled = subprocess.check_output(command, input="\n".join(requirements), text=True)
-    return dict(re.findall(r"^(\S+)==((?:.*\\\n)*.*)", compiled, re.MULTILINE))
-
-
 def write(file_name: str, purpose: str, pins: dict[str, str]) -> None:
     """Write one lock file."""
     lines = [f"# {purpose}. Written by `make lock` from pyproject.toml; do not edit."]
@@ -73,8 +62,7 @@ def main() -> None:
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text())
     if sys.argv[1:]:
         (group,) = sys.argv[1:]
-        pins_of = pins_with_hashes if group == "installer" else closure
-        write(*LOCKS[group], pins_of(declared["dependency-groups"][group]))
+        write(*LOCKS[group], closure(declared["dependency-groups"][group]))
         return
     runtime = closure(declared["project"]["dependencies"])
     development = closure(declared["dependency-groups"]["dev"])

@@ -52,7 +52,7 @@ def _build(commit: str) -> Path:
             progress(f"building {commit} with its output in {folder / 'log'}")
             sources = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
             subprocess.run(["tar", "-x"], cwd=folder, input=sources, check=True)
-            environment = {**os.environ, "PYTHONPATH": str(ROOT / "build" / "builder"), "REDAN_COMPILED": "yes"}
+            environment = {**os.environ, "PYTHONPATH": str(ROOT / "build" / "builder")}
             command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
             with (folder / "log").open("w") as log:
                 subprocess.run(command, cwd=folder, env=environment, stdout=log, stderr=log, check=True)

@@ -99,7 +99,7 @@ JOB_PATHS: Final = {
         "tests/kvservice/process/test_systemd.py",
         "tests/platforms/",
         "tests/system/test_installing.py",
-        "tests/test_build_inputs.py",
+        "tests/test_build.py",
     ),
     "clients": (
         "clients/tests/",

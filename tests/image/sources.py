@@ -15,7 +15,7 @@ ROOT: Final = Path(__file__).resolve().parents[2]
 SOURCES: Final = (
     *("Dockerfile", ".dockerignore", ".ci/release/build_image", "LICENSE", "MANIFEST.in", "README.md"),
     *("pyproject.toml", "setup.py", "requirements.lock", "requirements-dev.lock", "clients/python/beside_server.py"),
-    *("build_inputs.py", "compiled_modules.py"),
+    "compiled_modules.py",
     *("clients/python/redan_client", "proto/redan", "persistence", "replication", "kvservice"),
 )
 GIT_SECONDS_MAX: Final = 60

@@ -25,7 +25,7 @@ Launch = Callable[[dict[str, str]], subprocess.Popen]
 """Starts a node, always on the same data, in a process group of its own, with these variables added."""
 
 
-def check_writes_survive_a_kill(launch: Launch, log: Path, hot_path: str) -> None:
+def check_writes_survive_a_kill(launch: Launch, log: Path, uses_grpc_aio: bool = False) -> None:
     """Write through both protocols, kill the node, and read it all again. ``log`` is where ``launch`` sends output."""
     ports = dict(zip(PLANES, free_ports(len(PLANES)), strict=True))
     with _serving(launch, ports, log) as (client, stub):
@@ -33,8 +33,7 @@ def check_writes_survive_a_kill(launch: Launch, log: Path, hot_path: str) -> Non
         stub.Set(kv_pb2.SetRequest(key=b"from grpc", value=b"2"), timeout=TIMEOUT_S)
         assert client.eval("return redis.call('INCRBY', KEYS[1], 3)", 1, "from a script") == 3
         assert client.xadd("stream", {"field": "4"}, "1-1") == b"1-1"
-        assert client.info("server")["redan_hot_path"] == hot_path
-        assert ("compiled_modules_missing" in log.read_text()) == (hot_path != "compiled")
+        assert ("using_grpc_aio" in log.read_text()) == uses_grpc_aio
         for path, text in (("metrics", b"redan_commands_total"), ("readyz", b""), ("openapi.json", b"/v1/command")):
             with urllib.request.urlopen(f"http://127.0.0.1:{ports['admin']}/{path}", timeout=TIMEOUT_S) as response:
                 assert text in response.read()

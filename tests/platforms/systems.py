@@ -7,9 +7,12 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 import ssl
 import subprocess
 import sys
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -17,6 +20,7 @@ from tests.harness.process import ROOT
 
 NEWEST_PYTHON = "3.14"
 ORDINARY_USER = 1000
+COMMAND_SECONDS_MAX = 3600
 HOST_FILES = ("/etc/hosts", "/etc/resolv.conf")
 CA_BUNDLE = "/etc/host-ca-bundle.pem"
 PROXY_VARIABLES = ("http_proxy", "https_proxy", "no_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY", "PIP_INDEX_URL")
@@ -50,6 +54,15 @@ class Copy:
                 start_new_session=True,
             )
 
+    def run(self, *command: str) -> int:
+        """Run a command, end what it has left behind, and return its exit code."""
+        process = self.start(*command)
+        try:
+            return process.wait(COMMAND_SECONDS_MAX)
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
 
 def shallow_clone(folder: Path) -> None:
     subprocess.run(["git", "clone", "--quiet", "--depth=1", ROOT.as_uri(), folder], check=True)
@@ -59,6 +72,14 @@ def source_archive(folder: Path) -> None:
     folder.mkdir(parents=True)
     packed = subprocess.run(["git", "archive", "HEAD"], cwd=ROOT, capture_output=True, check=True)
     subprocess.run(["tar", "-x"], cwd=folder, input=packed.stdout, check=True)
+
+
+def repository_of_one_commit(folder: Path) -> None:
+    """Make a repository for pip. Its partial clone of a shallow one makes git 2.39 start fetches without end."""
+    source_archive(folder)
+    author = ["-c", "user.name=newcomer", "-c", "user.email="]
+    for words in (["init", "--quiet"], ["add", "--force", "."], [*author, "commit", "--quiet", "--message=sources"]):
+        subprocess.run(["git", *words], cwd=folder, check=True)
 
 
 def conda_python(version: str) -> Path:
@@ -76,10 +97,10 @@ def with_conda_python(place: Path, log: Path) -> Copy:
     return Copy(place / "redan", log, inherited | {"PYTHON": str(conda_python(NEWEST_PYTHON))})
 
 
-def in_bare_debian(place: Path, log: Path, suite: str, user: int, copy_sources) -> Copy:
-    """Return a copy in a Debian that has only what the README asks for."""
+def in_bare_debian(place: Path, log: Path, suite: str, user: int, copy_sources, added: Sequence[str] = ()) -> Copy:
+    """Return a copy in a Debian that has only what the README asks for, and the ``added`` packages."""
     root, home = place / "root", place / "root/home/newcomer"
-    packages = "--include=python3-venv,make,git,ca-certificates"
+    packages = ",".join(["--include=python3-venv,make,git,ca-certificates", *added])
     subprocess.run(
         ["mmdebstrap", "--quiet", "--variant=minbase", packages, "--skip=output/dev", suite, root], check=True
     )

@@ -14,7 +14,7 @@ import pytest
 
 from tests.harness.cluster_processes import ClusterProcesses, missing, store
 from tests.harness.process import ROOT
-from tests.harness.quick_build import copy_generated_c, quick_compiler
+from tests.harness.quick_build import quick_compiler
 from tests.image.sources import source_files
 from tests.platforms.lowest import lowest_versions
 from tests.platforms.served import check_writes_survive_a_kill
@@ -35,7 +35,7 @@ def installed(
     for path in source_files():
         (folder / "sources" / path).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / path, folder / "sources" / path)
-    environment = {name: value for name, value in os.environ.items() if name not in ("REDAN_COMPILED", "PYTHONPATH")}
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
     subprocess.run([conda_python(python), "-m", "venv", "--without-pip", folder / "venv"], check=True)
     pip = [sys.executable, "-m", "pip", "--python", folder / "venv", "install", "--quiet", "--no-compile"]
     if builders:
@@ -45,22 +45,22 @@ def installed(
     return Copy(folder, folder / "log", environment)
 
 
-def check_node(copy: Copy, hot_path: str) -> None:
+def check_node(copy: Copy) -> None:
     serve = ("venv/bin/redan", "serve", "--data-dir", "data")
-    check_writes_survive_a_kill(lambda variables: copy.start(*serve, **variables), copy.log, hot_path)
+    check_writes_survive_a_kill(lambda variables: copy.start(*serve, **variables), copy.log)
     assert copy.start("venv/bin/redan", "verify", "data").wait() == 0, copy.log.read_text()
 
 
-def check_cluster(copy: Copy, hot_path: str) -> None:
+def check_cluster(copy: Copy) -> None:
     """Check that three nodes replicate a write and keep it after the leader is killed."""
     cluster = ClusterProcesses(copy.folder / "cluster", 3)
     for node in cluster.nodes.values():
         node.python, node.code = str(copy.folder / "venv/bin/python"), copy.folder
-        node.environment = {"REDAN_COMPILED": None, "PYTHONPATH": None}
+        node.environment = {"PYTHONPATH": None}
     with cluster:
         with cluster.followers()[0].client() as client:
             store(client, "key", "value")
-            assert client.info("server")["redan_hot_path"] == hot_path
+            assert client.info("server")["redan_grpc_server"] == "compiled"
         cluster.leader().kill()
         assert missing(cluster.leader(), ["key"]) == []
 
@@ -76,26 +76,14 @@ def test_python_client_has_the_lower_bounds_of_the_server_which_make_test_lowest
 @pytest.mark.nightly
 def test_compiled_modules_build_and_node_and_cluster_serve_on_newest_python(tmp_path):
     compiler = quick_compiler(tmp_path)
-    copy_generated_c(tmp_path / "sources")
     copy = installed(tmp_path, NEWEST_PYTHON, ["--constraint", str(ROOT / "requirements.lock")], CC=str(compiler))
-    shutil.copy(ROOT / "compiled_modules.py", tmp_path)
-    for action in ("require", "load"):
-        assert copy.start("venv/bin/python", "compiled_modules.py", action).wait() == 0, copy.log.read_text()
-    check_node(copy, "compiled")
-    check_cluster(copy, "compiled")
+    check_node(copy)
+    check_cluster(copy)
 
 
 @pytest.mark.nightly
-def test_node_and_cluster_serve_with_lowest_allowed_dependency_versions(tmp_path):
-    # The Python fallbacks use more of the dependencies than the compiled modules do.
-    copy = installed(tmp_path, OLDEST_PYTHON, lowest_versions(), REDAN_COMPILED="no")
-    check_node(copy, "python")
-    check_cluster(copy, "python")
-
-
-@pytest.mark.nightly
-def test_compiled_modules_build_and_serve_with_lowest_allowed_cython_and_setuptools(tmp_path):
+def test_node_and_cluster_serve_with_lowest_allowed_dependencies_cython_and_setuptools(tmp_path):
     builders = lowest_versions(ROOT, "build-system", "requires")
     copy = installed(tmp_path, OLDEST_PYTHON, lowest_versions(), builders, CC=str(quick_compiler(tmp_path)))
-    check_node(copy, "compiled")
-    check_cluster(copy, "compiled")
+    check_node(copy)
+    check_cluster(copy)

@@ -1,4 +1,4 @@
-"""Redan installs as its documents say: `make run` as a normal user, with and without a compiler, and pip.
+"""Redan installs as its documents say: `make run` as a normal user, and pip. tests/platforms has other systems.
 
 The sources are those of the working tree, in a repository of their own. Packages come from a folder, filled once.
 """
@@ -16,14 +16,13 @@ import tempfile
 import tomllib
 from collections.abc import Iterator
 from contextlib import contextmanager
-from itertools import product
 from pathlib import Path
 from typing import Final
 
 import pytest
 import redis
 
-from tests.harness.quick_build import copy_generated_c, quick_compiler
+from tests.harness.quick_build import quick_compiler
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 WHEELS: Final = ROOT / "build" / "wheels"
@@ -32,7 +31,6 @@ SECONDS_MAX: Final = 500
 # An installation takes two minutes on a busy machine.
 # One test compiles all modules, and gets only a share of a core beside the clusters of other tests.
 pytestmark = pytest.mark.timeout(1800)
-COMPILERS: Final = re.compile(r"(.*-)?(gcc|g\+\+|cc|c\+\+|clang|clang\+\+|cpp)(-\d+)?|apt-get|tcc|c89.*|c99.*")
 SYSTEM_PATH: Final = "/usr/local/bin:/usr/bin:/bin"
 UV: Final = "uv>=0.8"
 THROUGH_A_FAILOVER: Final = """
@@ -53,7 +51,7 @@ def pins(lock: str, pattern: str = ".+") -> list[str]:
 def filled_folder_of_wheels() -> Path:
     """Return a folder with what installing needs, as wheels: a package that has none fails here."""
     WHEELS.mkdir(parents=True, exist_ok=True)
-    builder = pins("requirements-dev.lock", "(?:cython|setuptools)")
+    builder = pins("requirements-dev.lock", "(?:cython|pip|setuptools)")
     demo = pins("requirements-dev.lock", "(?:redis|async-timeout)")
     wanted = [pins("requirements.lock"), builder, demo, pins(".ci/locks/wheel-tools/requirements.lock")]
     options = ["--quiet", "--no-deps", "--only-binary", ":all:", "--dest", str(WHEELS)]
@@ -80,13 +78,13 @@ class Newcomer:
         if self.run(self.python, "-c", "import sys, ensurepip; sys.exit(sys.version_info < (3, 11))", check=False):
             self.python, self.user = getattr(sys, "_base_executable", sys.executable), None
 
-    def environment(self, path: str = SYSTEM_PATH) -> dict[str, str]:
+    def environment(self) -> dict[str, str]:
         ports = {"RESP": 6379, "GRPC": 7400, "PEER": 7401, "ADMIN": 7402}
         return {
             **{f"REDAN_{plane}_ADDR": f"{self.address}:{port}" for plane, port in ports.items()},
             "HOME": str(self.home),
             "LANG": "C.UTF-8",
-            "PATH": path,
+            "PATH": SYSTEM_PATH,
             "PYTHON": self.python,
             "CC": str(self.home / "quick-gcc"),
             "PIP_NO_INDEX": "1",
@@ -106,13 +104,13 @@ class Newcomer:
         )
 
     @contextmanager
-    def serving(self, *command: str, until: str, path: str = SYSTEM_PATH) -> Iterator[list[str]]:
+    def serving(self, *command: str, until: str) -> Iterator[list[str]]:
         """Run a server until the block ends. Yield its output up to the first line that contains ``until``."""
         folder = self.clone if command[0] == "make" else self.home
         process = subprocess.Popen(
             command,
             cwd=folder,
-            env=self.environment(path),
+            env=self.environment(),
             user=self.user,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -134,10 +132,6 @@ class Newcomer:
             process.kill()
             process.communicate()
 
-    def has_compiled_modules(self, python: Path) -> bool:
-        code = "from persistence.compiled import load; print(load('kvservice.state_machine.fast_path') is not None)"
-        return self.read(str(python), "-c", code) == "True\n"
-
 
 @pytest.fixture
 def newcomer() -> Iterator[Newcomer]:
@@ -153,7 +147,6 @@ def newcomer() -> Iterator[Newcomer]:
             if name and (ROOT / name).is_file():
                 (found.clone / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(ROOT / name, found.clone / name)
-        copy_generated_c(found.clone)
         if found.user is not None:
             subprocess.run(["chown", "-R", str(found.user), str(home)], check=True)
         author = ["-c", "user.name=newcomer", "-c", "user.email="]
@@ -164,41 +157,23 @@ def newcomer() -> Iterator[Newcomer]:
         shutil.rmtree(home)
 
 
-def path_without_compilers(folder: Path) -> str:
-    """Return a PATH that has every program but compilers, and the one that could install them."""
-    folder.mkdir()
-    for place in ("/usr/bin", "/bin", "/usr/local/bin"):
-        for program in Path(place).iterdir():
-            if not COMPILERS.fullmatch(program.name) and not (folder / program.name).is_symlink():
-                (folder / program.name).symlink_to(program)
-    return str(folder)
-
-
 @pytest.mark.nightly
-def test_make_run_works_without_compiler_and_compiles_modules_once_there_is_one(newcomer: Newcomer) -> None:
+def test_make_run_installs_once_and_again_after_a_change(newcomer: Newcomer) -> None:
     python = newcomer.clone / ".venv" / "bin" / "python"
-    with newcomer.serving("make", "run", until="Ready", path=path_without_compilers(newcomer.home / "bin")) as lines:
-        [notice] = [line for line in lines if line.startswith("install:") and "slower Python code" in line]
-        assert "apt-get update && apt-get install gcc" in notice
-        assert len([line for line in lines if "compiled_modules_missing" in line]) == 1
+    with newcomer.serving("make", "run", until="Ready") as lines:
         assert redis.Redis(newcomer.address).set("greeting", "hello")
         assert re.search(r"redis-cli -h 127\S+ SET greeting hello|redan ctl put greeting hello", lines[-1])
-    assert not newcomer.has_compiled_modules(python)
     frozen = newcomer.read(str(python), "-m", "pip", "freeze", "--exclude-editable").splitlines()
     assert {re.sub("[_.]", "-", line.partition("==")[0]).lower() for line in frozen} == {
         pin.partition("==")[0] for pin in pins("requirements.lock")
     }
     newcomer.run(str(newcomer.clone / "install/demo"))
     newcomer.run(str(python), "-c", "import demo, fenced_lock", folder=newcomer.clone / "examples")
-    if shutil.which("gcc", path=SYSTEM_PATH) is None:
-        return
-    with newcomer.serving("make", "run", until="Ready"):
-        assert redis.Redis(newcomer.address).get("greeting") == b"hello"
-    assert newcomer.has_compiled_modules(python)
     with newcomer.serving("make", "run", until="Ready") as lines:
-        assert [line for line in lines if line.startswith("install:") or "compiled_modules_missing" in line] == []
+        assert [line for line in lines if line.startswith("install:")] == []
+        assert redis.Redis(newcomer.address).get("greeting") == b"hello"
     check_that_a_changed_header_is_compiled(newcomer)
-    check_that_a_compile_error_fails_and_names_the_switch(newcomer)
+    check_that_a_compile_error_fails_and_is_shown(newcomer)
 
 
 def check_that_a_changed_header_is_compiled(newcomer: Newcomer) -> None:
@@ -212,21 +187,26 @@ def check_that_a_changed_header_is_compiled(newcomer: Newcomer) -> None:
         assert f"changed {header}".encode() in binary.read_bytes()
 
 
-def check_that_a_compile_error_fails_and_names_the_switch(newcomer: Newcomer) -> None:
+def check_that_a_compile_error_fails_and_is_shown(newcomer: Newcomer) -> None:
     with (newcomer.clone / "kvservice/scripting/lua_limits.h").open("a") as file:
         file.write("static int broken(void) { return function_that_does_not_exist(); }\n")
     with pytest.raises(subprocess.CalledProcessError) as failure:
         newcomer.read("sh", "-c", "make -C redan program 2>&1")
     assert "function_that_does_not_exist" in failure.value.output
-    assert re.search("scripting.host does not compile.*REDAN_COMPILED=no", failure.value.output)
-    with newcomer.serving("make", "run", "REDAN_COMPILED=no", until="Ready"):
-        assert redis.Redis(newcomer.address).get("greeting") == b"hello"
-    assert list((newcomer.clone / "kvservice").rglob("*.so")) == []
+
+
+@pytest.mark.nightly
+def test_make_program_gets_no_package_from_an_index_that_the_settings_of_pip_forbid(newcomer: Newcomer) -> None:
+    [missing] = (newcomer.home / "wheels").glob("cython-*")
+    missing.unlink()
+    with pytest.raises(subprocess.CalledProcessError) as failure:
+        newcomer.read("sh", "-c", "PIP_QUIET=1 make -C redan program 2>&1")
+    assert "No matching distribution found for cython" in failure.value.output
 
 
 @pytest.mark.nightly
 def test_make_demo_works_as_the_first_command_in_a_clone(newcomer: Newcomer) -> None:
-    assert "Every acknowledged job was done." in newcomer.read("make", "-C", "redan", "demo", "REDAN_COMPILED=no")
+    assert "Every acknowledged job was done." in newcomer.read("make", "-C", "redan", "demo")
 
 
 @pytest.mark.nightly
@@ -235,7 +215,6 @@ def test_pip_installed_server_works_with_and_without_separate_client_package(new
     pip = (str(programs / "python"), "-m", "pip", "--quiet", "--disable-pip-version-check")
     newcomer.run(newcomer.python, "-m", "venv", "environment")
     newcomer.run(*pip, "install", f"git+file://{newcomer.clone}")
-    assert newcomer.has_compiled_modules(programs / "python") == (shutil.which("gcc", path=SYSTEM_PATH) is not None)
 
     def get() -> str:
         return newcomer.read(
@@ -275,16 +254,15 @@ def test_pip_and_uv_installs_from_git_and_wheel_can_run_three_node_cluster(newco
     ]
     newcomer.run("make", "wheels", folder=newcomer.clone)
     [wheel] = (newcomer.clone / "dist").glob(f"redan-{version}-*.whl")
-    # Compiling is what takes long. The wheel shows it, and so does the test above.
-    sources = [("no", f"git+file://{newcomer.clone}"), ("yes", str(wheel))]
-    for number, ((is_compiled, source), tool) in enumerate(product(sources, ("pip", "uv"))):
+    # Compiling is what takes long, and the test above has pip with git.
+    installs = [("uv", f"git+file://{newcomer.clone}"), ("pip", str(wheel)), ("uv", str(wheel))]
+    for number, (tool, source) in enumerate(installs):
         programs = newcomer.home / f"environment{number}" / "bin"
         python = str(programs / "python")
         newcomer.run(newcomer.python, "-m", "venv", str(programs.parent))
         install = [python, "-m", "pip", "install", "--quiet"] if tool == "pip" else [*uv, python]
-        newcomer.run("env", f"REDAN_COMPILED={is_compiled}", *install, source)
+        newcomer.run(*install, source)
         assert newcomer.read(str(programs / "redan"), "--version").startswith(f"redan {version}\n")
-        assert newcomer.has_compiled_modules(programs / "python") == (is_compiled == "yes")
         assert newcomer.read(python, "-c", THROUGH_A_FAILOVER) == "b'hello'\n"
 
 
@@ -293,20 +271,17 @@ def test_sdist_has_cython_sources_and_no_generated_c_is_shipped_or_tracked(tmp_p
         return set(subprocess.check_output(["git", "ls-files", pattern], cwd=ROOT, text=True).split())
 
     code = "import sys; from setuptools.build_meta import build_sdist; build_sdist(sys.argv[1])"
-    # Cython would translate every module first.
-    command = ["env", "REDAN_COMPILED=no", sys.executable, "-c", code, str(tmp_path)]
+    command = [sys.executable, "-c", code, str(tmp_path)]
     # The build writes into the sources, where other tests would find its files. The copy has the compiled modules too.
     left_out = shutil.ignore_patterns(".*", "__pycache__", "build", "data")
     sources_copy = shutil.copytree(ROOT, tmp_path / "sources", ignore=left_out)
-    copy_generated_c(sources_copy)
     subprocess.run(command, cwd=sources_copy, check=True, stdout=subprocess.DEVNULL)
     (archive,) = tmp_path.glob("*.tar.gz")
     with tarfile.open(archive) as packed:
         names = {name.partition("/")[2] for name in packed.getnames()}
-    sources = tracked("*.pyx") | tracked("*.pxd") | tracked("*.pxi") | tracked("*.h")
+    sources = tracked("*.pyx") | tracked("*.pxd") | tracked("*.pxi") | tracked("kvservice/*.pyi") | tracked("*.h")
     assert names >= sources | {
         "setup.py",
-        "build_inputs.py",
         "compiled_modules.py",
         "README.md",
         "LICENSE",

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from build_inputs import C_FILES
+from compiled_modules import C_FILES
 from kvservice.scripting.host import IS_LUA_STATIC
 
 ROOT = Path(__file__).parents[3]
