@@ -190,7 +190,7 @@ def test_two_of_three_members_serve_data_of_every_release_and_remove_the_dead_on
             assert level_of(node) == OLDEST_SERVING_LEVEL
             check_keys(node, archive, held)
         held = write_more(cluster.leader(), held)
-        cluster.ctl("member", "remove", "n3")
+        cluster.ctl("remove", "n3")
         cluster.until(lambda: {level_of(node) for node in cluster.running()} == {NEWEST_LEVEL}, "the newest level")
         for node in cluster.running():
             check_keys(node, archive, held)

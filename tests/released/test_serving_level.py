@@ -101,7 +101,7 @@ def test_upgraded_node_waits_beside_a_held_member_and_under_a_leader_that_misses
         cluster.until(lambda: has_logged(new, f"The leader {leader.name} waits for all members"), "the reason")
         check_is_loading(new)
         leader.wait_until_ready()
-        cluster.ctl("member", "remove", dead.name, at=leader)
+        cluster.ctl("remove", dead.name, at=leader)
         new.wait_until_ready()
         assert (new.client().get("key"), level_of(new)) == (b"later", LEVELS[LATEST])
 
@@ -110,7 +110,7 @@ def test_upgraded_node_waits_beside_a_held_member_and_under_a_leader_that_misses
 @pytest.mark.timeout(300)
 def test_shard_below_the_serving_level_is_not_used_until_it_is_upgraded(tmp_path: Path) -> None:
     held = released_program(LATEST)
-    held = held._replace(environment={**held.environment, LEVEL_VARIABLE: str(TOO_LOW)})
+    held = held._replace(level=TOO_LOW, environment={**held.environment, LEVEL_VARIABLE: str(TOO_LOW)})
     keys = [f"key:{number}" for number in range(20)]
     with ShardProcesses(tmp_path, 2, program=held) as cluster, ExitStack() as clients:
         new, old = cluster.nodes()

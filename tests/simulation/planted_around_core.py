@@ -284,7 +284,7 @@ def forwards_twice() -> Planted:
             if waiting.link is link:
                 of._wait_again(waiting)
 
-    with patch.object(Forwarder, "_lose", lose):
+    with patch.object(Forwarder, "_expect_no_replies", lose):
         yield
 
 

@@ -240,10 +240,7 @@ EXPECTED: Final = {
     ),
     "replays an entry twice": Expected("equal states", FORGETFUL, seed=2),
     "followers read their own state": Expected("linearizability", CUT_OFF),
-    # At later levels the log tells what became of a call whose stream broke.
-    "forwards twice": Expected(
-        REPEATED, Conditions(3, ("reset", "transfer", "slow link"), 400_000, 50_000, first_level=1)
-    ),
+    "forwards twice": Expected(REPEATED, Conditions(3, ("reset", "transfer", "slow link"), 400_000, 50_000)),
     "answers callers out of order": Expected("linearizability", FALLING),
     "concludes too early that nothing was applied": Expected(
         "linearizability", CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=6
