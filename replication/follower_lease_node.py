@@ -11,7 +11,7 @@ stand still, to the time until its wall clock is corrected.
 Guarantees: while ``holds_lease``, this node's log has every entry that any leader has committed. A node that is
 recalled, stops or should not hold a lease releases it, so that writers do not wait for it to run out.
 Leaves to the caller: asking ``holds_lease`` only after the read has been received, and on a follower, that no unapplied
-entry concerns the read (kvservice/dispatch/local_reads).
+entry concerns the read (kvservice/dispatch/reads/local_reads).
 """
 
 from __future__ import annotations

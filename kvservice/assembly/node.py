@@ -34,10 +34,10 @@ from kvservice.cluster.fitness import Fitness
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.cluster.voter_memory import VoterMemory
+from kvservice.dispatch.clients.partial_notifications import EarlierSubscribers
+from kvservice.dispatch.expiry.key_upkeep import KeyUpkeep
 from kvservice.dispatch.forwarding.forwarded import ForwardedStream
-from kvservice.dispatch.key_upkeep import KeyUpkeep
-from kvservice.dispatch.leader.maxmemory import MemoryLimit
-from kvservice.dispatch.partial_notifications import EarlierSubscribers
+from kvservice.dispatch.limits.maxmemory import MemoryLimit
 from kvservice.errors import RedanError
 from kvservice.gateway.connection import Connection
 from kvservice.gateway.gate import Gate
@@ -278,7 +278,7 @@ class Parts:
             replica.holds,
             replica.paused_entries,
             replica.room,
-            replica.admitted_writes,
+            replica.reserved_memory,
             replica.connections,
             peer,
             wake,

@@ -15,52 +15,52 @@ from collections.abc import Callable
 from functools import partial
 from time import monotonic
 
-from kvservice.dispatch.admitter import Admitter
-from kvservice.dispatch.backpressure import Backpressure
+from kvservice.dispatch.admission.admitter import Admitter
 from kvservice.dispatch.batch import Batch, Call
-from kvservice.dispatch.catch_up import CatchUp
 from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.drain import Drain
+from kvservice.dispatch.clients.earlier_writes import EarlierWrites
 from kvservice.dispatch.clients.lock_calls import LockCalls
 from kvservice.dispatch.clients.monitors import Monitors
+from kvservice.dispatch.clients.pauses import Pauses
 from kvservice.dispatch.clients.pubsub import PubSub
 from kvservice.dispatch.clients.tracking import Tracking
 from kvservice.dispatch.clients.waiting_nodes import WaitingNodes
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.dispatcher import Dispatcher
-from kvservice.dispatch.divergence import Divergence
-from kvservice.dispatch.drain import Drain
-from kvservice.dispatch.earlier_writes import EarlierWrites
+from kvservice.dispatch.execution.divergence import Divergence
+from kvservice.dispatch.execution.lag import Lag
+from kvservice.dispatch.execution.runner import Runner
+from kvservice.dispatch.expiry.expired_fields import FieldExpiry
+from kvservice.dispatch.expiry.expired_keys import ActiveExpiry
+from kvservice.dispatch.expiry.expired_leases import LeaseExpiry
+from kvservice.dispatch.expiry.may_expire import may_expire
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.outcomes import SentCalls
 from kvservice.dispatch.holds import Holds
-from kvservice.dispatch.immediate_reads import ImmediateReads
+from kvservice.dispatch.indexes.indexing import Indexing
+from kvservice.dispatch.indexes.queries import Queries
 from kvservice.dispatch.internal_client import InternalClient
-from kvservice.dispatch.lag import Lag
 from kvservice.dispatch.leader.abandoned_import import AbandonedImport
-from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
-from kvservice.dispatch.leader.expired_fields import FieldExpiry
-from kvservice.dispatch.leader.expired_keys import ActiveExpiry
-from kvservice.dispatch.leader.expired_leases import LeaseExpiry
-from kvservice.dispatch.leader.may_expire import may_expire
-from kvservice.dispatch.leader.throttle import Throttle
-from kvservice.dispatch.local_reads import LocalReads
+from kvservice.dispatch.limits.backpressure import Backpressure
+from kvservice.dispatch.limits.index_writers import IndexWriters
+from kvservice.dispatch.limits.pipeline_parts import PipelineParts
+from kvservice.dispatch.limits.reserved_memory import ReservedMemory
+from kvservice.dispatch.limits.room import Room
+from kvservice.dispatch.limits.throttle import Throttle
+from kvservice.dispatch.limits.write_limits import WriteLimit
 from kvservice.dispatch.node_commands import NodeCommands
-from kvservice.dispatch.pauses import Pauses
-from kvservice.dispatch.pipeline_parts import PipelineParts
-from kvservice.dispatch.read_modes import ReadModes
-from kvservice.dispatch.room import Room
+from kvservice.dispatch.reads.catch_up import CatchUp
+from kvservice.dispatch.reads.immediate_reads import ImmediateReads
+from kvservice.dispatch.reads.local_reads import LocalReads
+from kvservice.dispatch.reads.read_modes import ReadModes
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.shared_calls import SharedCalls
 from kvservice.dispatch.slicing.dataset_walks import DatasetWalks
-from kvservice.dispatch.slicing.index_writers import IndexWriters
-from kvservice.dispatch.slicing.indexing import Indexing
 from kvservice.dispatch.slicing.paused_entries import PausedEntries
-from kvservice.dispatch.slicing.queries import Queries
 from kvservice.dispatch.slicing.speculator import Speculator
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
-from kvservice.dispatch.write_limits import WriteLimit
 from kvservice.node.starting import StartingNode
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.stats import Stats
@@ -100,7 +100,7 @@ class ReplicaParts:
         self.read_modes = read_modes = ReadModes(config.read_mode, status)
         self.pauses = pauses = Pauses(holds, self._runs_here, read_modes.is_stale, call_later)
         self.may_expire: Callable[[], bool] = partial(may_expire, machine, status, stats, pauses)
-        self.admitted_writes = AdmittedWrites(config, machine, status, timers, holds, self._batch_to_propose)
+        self.reserved_memory = ReservedMemory(config, machine, status, timers, holds, self._batch_to_propose)
 
         self.runner = runner = Runner(machine, stats, holds, read_modes, call_soon, call_later)
         self.lag = Lag(runner, status, now)
@@ -110,7 +110,7 @@ class ReplicaParts:
         )
         self.forwarder.origin = ids.incarnation
         self.paused_entries = PausedEntries(machine, status, timers, runner, self.forwarder, pauses, self.throttle)
-        self.router = router = Router(runner, self.forwarder, timers, self._leader_changed, self.admitted_writes.ended)
+        self.router = router = Router(runner, self.forwarder, timers, self._leader_changed, self.reserved_memory.ended)
         self.immediate_reads = immediate_reads = ImmediateReads(runner, router)
         self.catch_up: Callable[[], Pending] = CatchUp(router, status, ids, timers).begin
         self.earlier_writes = EarlierWrites(router, timers)
@@ -122,7 +122,7 @@ class ReplicaParts:
         self.dataset_walks = DatasetWalks(machine, runner.scheduler)
 
         self.this_node = ThisNode(config, table, machine, stats, self.forwarder, lambda: self.pauses.count)
-        self.room = Room(self.this_node, status, router, self.admitted_writes)
+        self.room = Room(self.this_node, status, router, self.reserved_memory)
         self.pipeline_parts = PipelineParts(table, lambda: self.this_node.wal_stats)
         self.forwarder.buffers = self.this_node.buffers
         self.this_node.on_config_changed.append(self._config_changed)
@@ -131,7 +131,7 @@ class ReplicaParts:
         self.indexing = Indexing(runner, timers, budget)
         self.queries = Queries(runner, self.indexing, status, timers, budget, immediate_reads.finish)
         self.index_writers = IndexWriters(config, machine, self.indexing, status, timers, holds)
-        self.write_limits: tuple[WriteLimit, ...] = self.admitted_writes, self.throttle, self.index_writers
+        self.write_limits: tuple[WriteLimit, ...] = self.reserved_memory, self.throttle, self.index_writers
         """What a write may have to wait for, in the order in which it is asked."""
         self.this_node.hold_statistics = holds.statistics
         self.this_node.index_backlog_ms = self.index_writers.largest_backlog_ms
@@ -172,7 +172,7 @@ class ReplicaParts:
             read_modes,
             pauses,
             self.room,
-            self.admitted_writes,
+            self.reserved_memory,
             self.divergence,
             self.watches,
             self.monitors,
@@ -190,7 +190,7 @@ class ReplicaParts:
             holds,
             pauses,
             self.room,
-            self.admitted_writes,
+            self.reserved_memory,
             self.dataset_walks,
             self.earlier_writes,
             self.blocked,
@@ -215,7 +215,7 @@ class ReplicaParts:
             pauses,
             self.pipeline_parts,
             self.room,
-            self.admitted_writes,
+            self.reserved_memory,
             self.write_limits,
             self.speculator,
             self.shared_calls,
@@ -264,7 +264,7 @@ class ReplicaParts:
         config = self.config
         budget = self.this_node.budget
         budget.update()
-        self.admitted_writes.process_bytes = budget.voter_bytes
+        self.reserved_memory.process_bytes = budget.voter_bytes
         self.status.log_bytes_max = budget.log_bytes_max
         self.room.update_limits()
         self.forwarder.leader_wait_s = config.leader_wait_ms / 1000
@@ -282,7 +282,7 @@ class ReplicaParts:
 
     def _leader_changed(self) -> None:
         self.room.update_limits()
-        self.admitted_writes.clear()
+        self.reserved_memory.clear()
         self.paused_entries.leader_changed()
         for listener in [*self.status.on_leader_change]:
             listener()

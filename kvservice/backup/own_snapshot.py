@@ -10,7 +10,7 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.execution.divergence import Divergence
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Loading
 from kvservice.node.starting import StartingNode

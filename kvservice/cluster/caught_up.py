@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.dispatch.lag import NOT_READY_MS
+from kvservice.dispatch.execution.lag import NOT_READY_MS
 from replication.node import Node
 
 ROUND_SECONDS: Final = NOT_READY_MS / 1000

@@ -16,7 +16,7 @@ from msgspec import DecodeError, msgpack
 
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.replies_for_peers import encode_for_peer
+from kvservice.dispatch.forwarding.replies_for_peers import encode_for_peer
 from kvservice.errors import RequestError
 from kvservice.node.commands.other_nodes import MEMBER_SECONDS, NOT_FOR_PEERS, no_answer
 from kvservice.node.setting_overrides import SENT_TO_PEERS

@@ -23,7 +23,7 @@ from msgspec import DecodeError, Struct, msgpack
 
 from kvservice.cluster.errors import RepairRefused
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.state_machine.key_digests import BUCKETS, KeyDigest, KeyDigests
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.snapshot import SnapshotWalk

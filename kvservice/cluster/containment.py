@@ -32,11 +32,11 @@ from kvservice.dispatch.batch import Call
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.lock_calls import LockCalls
 from kvservice.dispatch.dispatcher import Dispatcher
-from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.execution.divergence import Divergence
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import ReplicaStatus, UniqueIds
 from kvservice.errors import Loading, RedanError, ShuttingDown
 from kvservice.node.this_node import ThisNode

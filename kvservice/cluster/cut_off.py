@@ -4,7 +4,7 @@ A node is cut off if one of these has lasted for some seconds:
 
     it has no leader     It cannot tell whether the others serve or the whole cluster has no majority. But a Redis
                          client does not reconnect because of CLUSTERDOWN.
-    it is behind         The leader has committed entries that this node does not apply (dispatch/lag).
+    it is behind         The leader has committed entries that this node does not apply (dispatch/execution/lag).
 
 In both cases a subscriber, a blocked client or a caching client would not notice anything.
 
@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.dispatch.lag import MEASURE_MS, NOT_READY_MS, Lag
+from kvservice.dispatch.execution.lag import MEASURE_MS, NOT_READY_MS, Lag
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config

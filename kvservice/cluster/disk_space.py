@@ -25,7 +25,7 @@ from time import monotonic
 from typing import Final, NamedTuple
 
 from kvservice.cluster.fitness import Fitness
-from kvservice.dispatch.room import Room
+from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.node.disk_state import DiskFigures
 from kvservice.node.this_node import ThisNode

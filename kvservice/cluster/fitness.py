@@ -4,10 +4,10 @@ Nodes send each other their `Condition` once a second. A voter is *unfit* if ano
 (`is_far_better`), so a fault that all share makes none unfit. The core uses the result wherever a leader is chosen: an
 unfit node campaigns last, and is the last choice as a successor. An unfit leader hands over.
 
-The condition includes the node's lag (dispatch/lag), and a node that lags sends it ten times a second. A voter that is
-*behind* a fit one is a late choice too. If it is elected all the same, because only it had the
-whole log, it hands over at once. The same reports drive cluster/flow_control, and those on the indexes drive
-dispatch/slicing/index_writers.
+The condition includes the node's lag (dispatch/execution/lag), and a node that lags sends it ten times a second. A
+voter that is *behind* a fit one is a late choice too. If it is elected all the same, because only it had the
+whole log, it hands over at once. The same reports drive dispatch/limits/flow_control, and those on the indexes drive
+dispatch/limits/index_writers.
 
 The condition also carries the node's wall clock (replication/log_time). A leader whose clock is wrong hands over to a
 fit voter. It is not unfit itself, because it stamps entries with the majority's time, and so no election waits for it.
@@ -27,14 +27,14 @@ from typing import Final, NamedTuple
 from msgspec import DecodeError, Struct, field, msgpack
 from msgspec.structs import replace
 
-from kvservice.cluster.flow_control import FlowControl
 from kvservice.cluster.round_trips import RoundTrips
+from kvservice.dispatch.execution.lag import BEHIND_MS, MEASURE_MS, NO_LAG, UNKNOWN_LAG, Lag, LagReport
 from kvservice.dispatch.forwarding.forwarder import Forwarder
-from kvservice.dispatch.lag import BEHIND_MS, MEASURE_MS, NO_LAG, UNKNOWN_LAG, Lag, LagReport
-from kvservice.dispatch.leader.throttle import Throttle
-from kvservice.dispatch.pipeline_parts import PipelineParts
+from kvservice.dispatch.limits.flow_control import FlowControl
+from kvservice.dispatch.limits.index_writers import IndexWriters
+from kvservice.dispatch.limits.pipeline_parts import PipelineParts
+from kvservice.dispatch.limits.throttle import Throttle
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.slicing.index_writers import IndexWriters
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
@@ -88,7 +88,7 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     reports_lag: bool = False
     slows_writes: bool = False
     index_backlogs_ms: dict[int, int] = field(default_factory=dict, name="index_lags_ms")
-    """See dispatch/slicing/index_writers. The name in messages is that of 0.5.0."""
+    """See dispatch/limits/index_writers. The name in messages is that of 0.5.0."""
     sent_ms: int = 0
     echoes_ms: dict[str, int] = {}
     """See cluster/round_trips."""

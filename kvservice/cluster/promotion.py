@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from kvservice.cluster.caught_up import CatchUpRounds
 from kvservice.cluster.containment import SILENT_CHECKS, Containment
 from kvservice.cluster.readiness import reasons_of
-from kvservice.dispatch.lag import Lag
+from kvservice.dispatch.execution.lag import Lag
 from kvservice.settings.config import Config
 from replication.core.membership import PROMOTE, Change
 from replication.node import Node

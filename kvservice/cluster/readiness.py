@@ -1,7 +1,7 @@
 """The part of the readiness probe that depends on the Raft state.
 
-Guarantees: a node is not ready if it knows no leader or is far behind (dispatch/lag). Each reason disappears with its
-cause.
+Guarantees: a node is not ready if it knows no leader or is far behind (dispatch/execution/lag). Each reason disappears
+with its cause.
 Leaves to the caller: checking membership, draining and disk failure, and comparing with other nodes (health/monitor).
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvservice.dispatch.lag import Lag
+from kvservice.dispatch.execution.lag import Lag
 from replication.node import Node
 
 CATCHING_UP: Final = "catching up"

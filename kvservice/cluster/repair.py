@@ -26,7 +26,7 @@ from kvservice.cluster.containment import SILENT_CHECKS, Containment, Status
 from kvservice.cluster.errors import ChangeInProgress, RepairRefused, UnknownMember
 from kvservice.cluster.standing import Standing, agree_since_difference
 from kvservice.cluster.state_loader import StateLoader
-from kvservice.dispatch.divergence import Agreement, Divergence
+from kvservice.dispatch.execution.divergence import Agreement, Divergence
 from kvservice.observability.logs import Event, Log
 from kvservice.snapshots.scheduler import Scheduler
 from persistence.errors import StorageError

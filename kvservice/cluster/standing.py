@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from enum import Enum, auto
 
-from kvservice.dispatch.divergence import Agreement, Divergence
+from kvservice.dispatch.execution.divergence import Agreement, Divergence
 from replication.core.membership import Configuration
 from replication.core.quorum import committed_index, is_granted
 

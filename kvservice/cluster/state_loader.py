@@ -24,10 +24,10 @@ from kvservice.cluster.generations import GenerationCheck
 from kvservice.cluster.lease_note import LeaseNoteFile
 from kvservice.cluster.opening import Opened, Opening, open_group
 from kvservice.cluster.repair_files import Record, RepairFiles
-from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.execution.divergence import Divergence
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.leader.log_ahead import AheadNotes
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Loading, RedanError
 from kvservice.node.commands.registry import TABLE

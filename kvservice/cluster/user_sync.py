@@ -2,7 +2,8 @@
 
 A node checks a password against its own copy of the users, and a follower applies a write only after it is committed.
 So a change of a user waits until all nodes have it, and a removed password then works nowhere. It also waits for the
-writes that the user's clients have under way (dispatch/earlier_writes), as CLIENT PAUSE and KILL do for other nodes.
+writes that the user's clients have under way (dispatch/clients/earlier_writes), as CLIENT PAUSE and KILL do for other
+nodes.
 
 Each question to a member is answered within MEMBER_SECONDS. It is repeated while the answer says that writes remain.
 
@@ -22,7 +23,7 @@ import grpc
 
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.earlier_writes import EarlierWrites
+from kvservice.dispatch.clients.earlier_writes import EarlierWrites
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.node.commands.acl import ASK_AGAIN, AWAIT_USERS
 from kvservice.node.commands.other_nodes import EARLIER_WRITES_SECONDS_MAX, MEMBER_SECONDS

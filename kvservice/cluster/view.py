@@ -9,7 +9,7 @@ from __future__ import annotations
 from kvservice.cluster.errors import Removed
 from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Member, Members
-from kvservice.dispatch.divergence import Agreement, Divergence
+from kvservice.dispatch.execution.divergence import Agreement, Divergence
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.node.components import MemberView, PeerView, Sighting
 from kvservice.node.starting import StartingNode

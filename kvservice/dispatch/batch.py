@@ -18,10 +18,10 @@ from typing import Final, NamedTuple, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
-from kvservice.dispatch.admission import ANSWERED
-from kvservice.dispatch.deferred import answered_instead
-from kvservice.dispatch.replies_for_peers import encode_for_peer
-from kvservice.dispatch.unfolding import unfolded
+from kvservice.dispatch.admission.rules import ANSWERED
+from kvservice.dispatch.clients.deferred import answered_instead
+from kvservice.dispatch.execution.unfolding import unfolded
+from kvservice.dispatch.forwarding.replies_for_peers import encode_for_peer
 from kvservice.errors import LeadershipLost, RedanError
 from kvservice.keyspace.database import Database
 from kvservice.protocol.encoding import decode_commands
@@ -171,7 +171,7 @@ class CommandBatch(Protocol):
     """How many writes there are."""
     arrived_ns: int
     counts: list[tuple[int, int]]
-    """The number of each spec (dispatch/command_batches), and how often it ran in the last ``run``."""
+    """The number of each spec (dispatch/execution/command_batches), and how often it ran in the last ``run``."""
     answers: list[Reply]
     """The replies of the writes in the last ``run``, with all integers as one sum."""
     has_run: bool

@@ -9,9 +9,9 @@ from __future__ import annotations
 from time import perf_counter_ns
 
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.immediate_reads import ImmediateReads
-from kvservice.dispatch.local_reads import LocalReads
-from kvservice.dispatch.read_modes import ReadModes
+from kvservice.dispatch.reads.immediate_reads import ImmediateReads
+from kvservice.dispatch.reads.local_reads import LocalReads
+from kvservice.dispatch.reads.read_modes import ReadModes
 from kvservice.dispatch.router import Router
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.session import Session

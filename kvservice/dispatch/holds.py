@@ -6,18 +6,18 @@ pending call, so the code that answers a call need not know about holds. ``hold_
 end in the same way.
 
     reason       owner                            held at most for
-    pipeline     dispatch/pipeline_parts          the replies to the part in flight
+    pipeline     dispatch/limits/pipeline_parts   the replies to the part in flight
     calls        dispatch/holds                   the replies to the earlier calls
     reply        dispatch/node_commands           that command's timeout, if it has one
     slot         shards/routing                   leader_wait_ms
     rerouting    shards/unrouted                  the replies of the other shards
-    eviction     dispatch/leader/maxmemory        one commit
-    memory       dispatch/leader/admitted_writes  the time to apply the writes that have reserved the room
-    throttle     dispatch/leader/throttle         10 s for each write before it
-    index        dispatch/slicing/index_writers   1 s, or 10 s for a large write
+    eviction     dispatch/limits/maxmemory        one commit
+    memory       dispatch/limits/reserved_memory  the time to apply the writes that have reserved the room
+    throttle     dispatch/limits/throttle         10 s for each write before it
+    index        dispatch/limits/index_writers    1 s, or 10 s for a large write
     turn         dispatch/slicing/turn_budget     a turn for each 20 ms of the commands before it
-    pause        dispatch/pauses                  the timeout of CLIENT PAUSE
-    long_entry   dispatch/pauses                  the time to apply all that is committed
+    pause        dispatch/clients/pauses          the timeout of CLIENT PAUSE
+    long_entry   dispatch/clients/pauses          the time to apply all that is committed
     speculation  dispatch/slicing/speculator      the time that the command takes
 
 Guarantees: ``Hold.CALLS`` ends in a callback of its own, so a backlog never runs in the middle of a log entry or a

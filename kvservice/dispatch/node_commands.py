@@ -6,7 +6,7 @@ In a pipeline, some node commands *join the call* of the data commands around th
 
     independent commands    run at once, and the call carries their replies (node/commands/pipelining)
     SELECT                  the same, but it begins a new call if it changes the database
-    CLIENT REPLY            runs when the replies before it have been delivered (dispatch/deferred)
+    CLIENT REPLY            runs when the replies before it have been delivered (dispatch/clients/deferred)
     SUBSCRIBE, UNSUBSCRIBE  the call carries their reports to the log (dispatch/clients/pubsub)
 
 Guarantees: while the reply of a command that is served alone is outstanding, its session's later commands are held.
@@ -20,24 +20,24 @@ from functools import partial
 from time import perf_counter_ns
 
 from kvservice.commands.internal.blocked_clients import COMMAND_AT
-from kvservice.dispatch.admission import ANSWERED, answered
+from kvservice.dispatch.admission.rules import ANSWERED, answered
 from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.deferred import Deferred
+from kvservice.dispatch.clients.earlier_writes import EarlierWrites
 from kvservice.dispatch.clients.lock_calls import LockCalls
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import MixedTransaction
+from kvservice.dispatch.clients.pauses import Pauses
 from kvservice.dispatch.clients.pubsub import SUBSCRIBING, PubSub
 from kvservice.dispatch.clients.tracking import Tracking
 from kvservice.dispatch.clients.wait_replicas import Answer, IsEnough, ReplicaWait
 from kvservice.dispatch.clients.watch import ClientWatches
-from kvservice.dispatch.deferred import Deferred
-from kvservice.dispatch.earlier_writes import EarlierWrites
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import InternalClient
-from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
-from kvservice.dispatch.pauses import Pauses
-from kvservice.dispatch.room import Room
+from kvservice.dispatch.limits.reserved_memory import ReservedMemory
+from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.host import ScriptHost
 from kvservice.dispatch.slicing.dataset_walks import DatasetWalks
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
@@ -80,7 +80,7 @@ class NodeCommands:
         holds: Holds,
         pauses: Pauses,
         room: Room,
-        admitted_writes: AdmittedWrites,
+        reserved_memory: ReservedMemory,
         dataset_walks: DatasetWalks,
         earlier_writes: EarlierWrites,
         blocked: BlockedClients,
@@ -118,7 +118,7 @@ class NodeCommands:
             runner,
             router,
             room,
-            admitted_writes,
+            reserved_memory,
             monitors,
             partial(NodeCall, self, this_node),
         )

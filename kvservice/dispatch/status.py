@@ -69,9 +69,9 @@ class ReplicaStatus:
         self.on_entries_skipped: list[Callable[[], None]] = []
         """Called when this node begins to install the leader's snapshot, whose entries it will never apply."""
         self.slows_indexed_writes = False
-        """Whether this node slows the writers of an index (slicing/index_writers)."""
+        """Whether this node slows the writers of an index (limits/index_writers)."""
         self.slows_writes = False
-        """Whether the leader, which may be this node, admits writes at a limited rate (cluster/flow_control)."""
+        """Whether the leader, which may be this node, admits writes at a limited rate (limits/flow_control)."""
         self._slows_any = False
 
     def set_slows_writes(self, slows: bool) -> None:

@@ -1,8 +1,8 @@
 """The buffers of one RESP connection, and how they count towards the node's memory.
 
 Guarantees: all buffers count towards the client memory limit (node/client_buffers). Input waits while the requests of
-all clients fill their share (dispatch/backpressure). A client that has not authenticated does not wait for memory, and
-its buffers count in gateway/logins instead, so that they evict no authenticated client.
+all clients fill their share (dispatch/limits/backpressure). A client that has not authenticated does not wait for
+memory, and its buffers count in gateway/logins instead, so that they evict no authenticated client.
 Leaves to the subclass (gateway/connection): filling and emptying the buffers, and having them counted afterwards.
 """
 
@@ -10,8 +10,8 @@ from asyncio import Transport
 from itertools import chain
 from typing import Final
 
-from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES, Backpressure
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.limits.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES, Backpressure
 from kvservice.dispatch.status import UniqueIds
 from kvservice.gateway.logins import Logins
 from kvservice.gateway.unsent import Unsent

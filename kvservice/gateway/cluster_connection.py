@@ -2,7 +2,7 @@
 
 The state machine refuses a command for another shard with ``Moved``, and knows only the slot. This class adds the
 address, wherever the refusal came from: admission, a command that ran after its slot had left, or a wait that ended.
-On a follower, writes are redirected to the leader (dispatch/replica_redirects).
+On a follower, writes are redirected to the leader (dispatch/admission/replica_redirects).
 """
 
 from __future__ import annotations

@@ -28,10 +28,10 @@ from functools import partial
 from itertools import chain, takewhile
 from typing import Final, cast
 
-from kvservice.dispatch.backpressure import SHORT_REQUEST_BYTES, Backpressure
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.holds import Holds
+from kvservice.dispatch.limits.backpressure import SHORT_REQUEST_BYTES, Backpressure
 from kvservice.dispatch.node_commands import NodeCommands
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import UniqueIds

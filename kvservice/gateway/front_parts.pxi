@@ -1,5 +1,5 @@
 # Counts the part of a client's pipeline that the front has in flight. Included by front.pyx.
-# dispatch/pipeline_parts has the rule and sizes the parts. It also divides what the Connection submits.
+# dispatch/limits/pipeline_parts has the rule and sizes the parts. It also divides what the Connection submits.
 
 cdef enum:
     # The commands of the spec table, and then those of SCRIPT_NAMES.

@@ -16,8 +16,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from kvservice.dispatch.defects import SessionFailedError
-from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.clients.defects import SessionFailedError
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.gateway.cluster_connection import ClusterConnection
 from kvservice.gateway.connection import Connection

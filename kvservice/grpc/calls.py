@@ -28,7 +28,7 @@ from google.protobuf.message import DecodeError, Message
 from google.protobuf.message_factory import GetMessageClass
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
-from kvservice.dispatch.backpressure import SHORT_REQUEST_BYTES
+from kvservice.dispatch.limits.backpressure import SHORT_REQUEST_BYTES
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword, forget_frames
 from kvservice.grpc.callers import address_of, authorization_of, await_new_password, certificate_user_of, user_of
 from kvservice.grpc.cluster_ids import check_cluster, cluster_named_by

@@ -33,7 +33,7 @@ from typing import Final
 from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.notifications import WATCH
 from kvservice.commands.internal.request_ids import ONCE
-from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.execution.divergence import Divergence
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import CutOff, Loading, Moved, RedanError, RequestError, ShuttingDown

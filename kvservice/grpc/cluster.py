@@ -20,7 +20,7 @@ from kvservice.cluster.admin import CATCH_UP_SECONDS, Administration
 from kvservice.cluster.errors import ChangeRefused, NotTheLeader
 from kvservice.cluster.index_offset import index_offset
 from kvservice.cluster.members import Members
-from kvservice.dispatch.divergence import Agreement, Divergence
+from kvservice.dispatch.execution.divergence import Agreement, Divergence
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Loading
 from kvservice.grpc.callers import is_tls

@@ -40,7 +40,7 @@ from kvservice.grpc.nghttp2 cimport *
 from kvservice.sockets.epoll cimport *
 from replication.protobuf cimport put_varint
 
-from kvservice.dispatch import backpressure
+from kvservice.dispatch.limits import backpressure
 from kvservice.grpc.front_context import REQUEST_TOO_LATE, UNAUTHENTICATED_MESSAGE_BYTES_MAX, refused, seconds_of
 
 cdef extern from "<sys/socket.h>" nogil:

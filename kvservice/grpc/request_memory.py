@@ -1,4 +1,4 @@
-"""Counts the requests of gRPC and HTTP in the node's memory budget, and slows their readers (dispatch/backpressure).
+"""Counts the requests of gRPC and HTTP in the memory budget, and slows their readers (dispatch/limits/backpressure).
 
 One connection carries many calls, so reading less is not always enough. A request that finds no room is refused.
 
@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary, ref
 
 import grpc
 
-from kvservice.dispatch.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES, Backpressure, Reader
+from kvservice.dispatch.limits.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES, Backpressure, Reader
 from kvservice.errors import Overloaded
 from kvservice.grpc.decoded_memory import DecodedMemory
 from kvservice.grpc.front_context import FrontContext

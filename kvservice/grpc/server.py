@@ -30,11 +30,11 @@ from grpc_reflection.v1alpha import reflection, reflection_pb2  # type: ignore[i
 
 from kvservice.backup.own_snapshot import OwnData
 from kvservice.cluster.members import Members
-from kvservice.dispatch.backpressure import Backpressure
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.execution.divergence import Divergence
 from kvservice.dispatch.internal_client import InternalClient
-from kvservice.dispatch.leader.throttle import Throttle
+from kvservice.dispatch.limits.backpressure import Backpressure
+from kvservice.dispatch.limits.throttle import Throttle
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import Overloaded

@@ -23,7 +23,7 @@ from kvservice.commands.internal.txn import (
     Comparison,
     composed,
 )
-from kvservice.dispatch.admission import limited_keys
+from kvservice.dispatch.admission.rules import limited_keys
 from kvservice.errors import RequestError
 from kvservice.grpc.commands import check_key, check_value, refusal
 from kvservice.grpc.status import InvalidField

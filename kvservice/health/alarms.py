@@ -16,7 +16,7 @@ from kvservice.cluster.cluster_meta import recovery_point
 from kvservice.cluster.overview import IF_STOPPED
 from kvservice.cluster.peer_plane import OPEN_PORT_ADVICE
 from kvservice.cluster.readiness import AWAITING_PROMOTION
-from kvservice.dispatch.lag import NOT_READY_MS
+from kvservice.dispatch.execution.lag import NOT_READY_MS
 from kvservice.documents import spelling
 from kvservice.health.answers import Alarm, Level
 from kvservice.health.facts import Facts, MemberFacts, running

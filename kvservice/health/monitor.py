@@ -20,10 +20,10 @@ from kvservice.cluster.group import Repairs
 from kvservice.cluster.liveness import SILENT_SECONDS
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.lag import Lag, NodesWithIndexes
-from kvservice.dispatch.leader.throttle import Throttle
-from kvservice.dispatch.pauses import Pauses
-from kvservice.dispatch.slicing.indexing import Indexing
+from kvservice.dispatch.clients.pauses import Pauses
+from kvservice.dispatch.execution.lag import Lag, NodesWithIndexes
+from kvservice.dispatch.indexes.indexing import Indexing
+from kvservice.dispatch.limits.throttle import Throttle
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.health.alarms import Alarms
 from kvservice.health.answers import (

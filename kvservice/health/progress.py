@@ -11,9 +11,9 @@ from typing import Final
 
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.lag import Lag
-from kvservice.dispatch.leader.throttle import Throttle
-from kvservice.dispatch.pauses import Pauses
+from kvservice.dispatch.clients.pauses import Pauses
+from kvservice.dispatch.execution.lag import Lag
+from kvservice.dispatch.limits.throttle import Throttle
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Busy
 from kvservice.health.report import NOT_WAITING, Progress

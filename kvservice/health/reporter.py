@@ -18,7 +18,7 @@ from typing import Final
 
 from kvservice.cluster.addresses import advertised
 from kvservice.cluster.members import Members
-from kvservice.dispatch.slicing.indexing import Indexing
+from kvservice.dispatch.indexes.indexing import Indexing
 from kvservice.documents import spelling
 from kvservice.health.alarms import CERTIFICATE_SECONDS, DAY_SECONDS
 from kvservice.health.progress import ProgressMeter

@@ -6,7 +6,7 @@ Leaves to the caller: calling ``check_timeouts`` at the start.
 
 from kvservice.cluster import containment, fitness, liveness
 from kvservice.cluster.group import DIGEST_SECONDS_MAX
-from kvservice.dispatch import lag
+from kvservice.dispatch.execution import lag
 from kvservice.health.facts import WORKING_SYNC_SECONDS
 from kvservice.health.progress import STALL_ALARM_MS
 from kvservice.observability.logs import Event, Log

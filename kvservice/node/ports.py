@@ -21,7 +21,7 @@ from kvservice.protocol.tracking_mode import TrackingMode
 
 
 class EarlierWritesPort(Protocol):
-    """The wait for the writes of clients that have been stopped (dispatch/earlier_writes)."""
+    """The wait for the writes of clients that have been stopped (dispatch/clients/earlier_writes)."""
 
     def await_sessions(self, sessions: Iterable[Session]) -> bool:
         """Begin to wait for some sessions that were just closed or restricted; return False if there is no need."""

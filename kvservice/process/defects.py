@@ -3,7 +3,7 @@
 Guarantees: each is logged with its traceback, and leaves no client waiting. The first row that applies decides how:
 
     it passed through CORE                  the node stops at once, which disconnects all clients
-    its session has been ended already      nothing more happens (dispatch/defects)
+    its session has been ended already      nothing more happens (dispatch/clients/defects)
     it passed through SERVING               the node stops: it is not known whose commands were left unfinished
     a duty outside ANSWERING raised it      nothing more happens: the duty runs again
     it passed through NODE_COMMANDS         the clients that await a node command, such as SAVE, are disconnected
@@ -20,7 +20,7 @@ from collections.abc import Callable
 from traceback import walk_tb
 from typing import Any, Final
 
-from kvservice.dispatch.defects import SessionFailedError
+from kvservice.dispatch.clients.defects import SessionFailedError
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.table import CommandSpec
 from kvservice.state_machine.machine import Machine

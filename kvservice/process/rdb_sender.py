@@ -21,7 +21,7 @@ from typing import IO, Final
 from kvservice.backup.own_snapshot import POLL_SECONDS, OwnData
 from kvservice.commands.internal.backups import BEGIN
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.execution.divergence import Divergence
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import RedanError, RequestError

@@ -5,7 +5,7 @@ Whoever gives a command such an error calls ``Session.note_failure``, and whoeve
 refuses it:
 
     where the later command is                      who refuses it
-    not admitted yet, also on the leader or owner   dispatch/admitter
+    not admitted yet, also on the leader or owner   dispatch/admission/admitter
     waiting for a leader, or returned by one        dispatch/forwarding/forwarder
     on its way to the leader, as a call             dispatch/forwarding/forwarded
     on its way to the leader, in a batch            nobody: it shares the fate of the batches before it

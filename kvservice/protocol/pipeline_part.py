@@ -1,4 +1,4 @@
-"""What a session knows of the part of its pipeline that is in flight. dispatch/pipeline_parts has the rule."""
+"""What a session knows of the part of its pipeline that is in flight. dispatch/limits/pipeline_parts has the rule."""
 
 from __future__ import annotations
 

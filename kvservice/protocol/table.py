@@ -300,7 +300,7 @@ class CommandSpec:
     """The resolved ``quick``. A batch of quick commands is timed once, and each counts an equal share."""
     depends_only_on_keys: bool = field(init=False)
     """Whether it is a read whose reply depends only on the keys that it names, and on whether they have expired.
-    A follower may answer it while unapplied entries change other keys (dispatch/unapplied_keys)."""
+    A follower may answer it while unapplied entries change other keys (dispatch/reads/unapplied_keys)."""
 
     def __post_init__(self) -> None:
         fixed = object.__setattr__

@@ -11,8 +11,8 @@ from functools import partial
 
 from msgspec import msgpack
 
+from kvservice.dispatch.forwarding.replies_for_peers import encode_for_peer
 from kvservice.dispatch.internal_client import InternalClient, OnReplies
-from kvservice.dispatch.replies_for_peers import encode_for_peer
 from kvservice.errors import OutcomeUnknownError, ShardUnreachable
 from kvservice.node.shard_map import ShardMap
 from kvservice.protocol.reply import ErrorReply, Reply

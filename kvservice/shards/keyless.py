@@ -23,8 +23,8 @@ from typing import Any, Final
 from kvservice.commands.generic.scan import SCAN_OWNED
 from kvservice.commands.internal.request_ids import COMMAND_AT, ONCE
 from kvservice.commands.internal.shard_plans import READ
+from kvservice.dispatch.clients.subscriber_counts import MERGED
 from kvservice.dispatch.internal_client import InternalClient
-from kvservice.dispatch.subscriber_counts import MERGED
 from kvservice.errors import OutcomeUnknownError, RequestError
 from kvservice.node.shard_map import ShardMap
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply

@@ -19,13 +19,13 @@ from typing import Final, NamedTuple
 from kvservice.commands.internal.request_ids import has_age
 from kvservice.commands.internal.transactions import WATCH
 from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.earlier_writes import EarlierWrites
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.earlier_writes import EarlierWrites
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import OnReplies
-from kvservice.dispatch.pipeline_parts import PipelineParts, assumed_work_ns, note_timeout
-from kvservice.dispatch.read_modes import ReadModes, may_use_lease
+from kvservice.dispatch.limits.pipeline_parts import PipelineParts, assumed_work_ns, note_timeout
+from kvservice.dispatch.reads.read_modes import ReadModes, may_use_lease
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import (
     DeadlinePassed,

@@ -63,7 +63,7 @@ class Response(msgspec.Struct, array_like=True):
     replies: bytes
     """Encoded."""
     work_ns: int = 0
-    """How long the commands have run (dispatch/pipeline_parts); 0 if that is not reported."""
+    """How long the commands have run (dispatch/limits/pipeline_parts); 0 if that is not reported."""
 
 
 class Action(IntEnum):

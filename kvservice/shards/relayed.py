@@ -26,9 +26,9 @@ from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.forwarding.forwarded import REPLY_BYTES_MAX, within
+from kvservice.dispatch.forwarding.replies_for_peers import ReplyTooLong, encode_for_peer
 from kvservice.dispatch.internal_client import OnReplies
-from kvservice.dispatch.pipeline_parts import PipelineParts
-from kvservice.dispatch.replies_for_peers import ReplyTooLong, encode_for_peer
+from kvservice.dispatch.limits.pipeline_parts import PipelineParts
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import (
     Busy,

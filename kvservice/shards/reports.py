@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec import msgpack
 
-from kvservice.dispatch.leader_query import LeaderQuery
+from kvservice.dispatch.forwarding.leader_query import LeaderQuery
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.keyspace.slots import SLOTS

@@ -22,17 +22,17 @@ from itertools import takewhile
 from time import perf_counter_ns
 from typing import Final, cast
 
-from kvservice.dispatch.admission import ANSWERED
+from kvservice.dispatch.admission.rules import ANSWERED
 from kvservice.dispatch.clients.blocked import BlockedClient, BlockedClients
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.pubsub import SUBSCRIBING
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.limits.pipeline_parts import note_timeout
 from kvservice.dispatch.node_commands import NodeCommands
-from kvservice.dispatch.pipeline_parts import note_timeout
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import Timers
 from kvservice.errors import Moved, OutcomeUnknownError, RedanError, RequestError
 from kvservice.keyspace.slots import NO_SLOT

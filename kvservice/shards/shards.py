@@ -10,19 +10,19 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.earlier_writes import EarlierWrites
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.pubsub import PubSub
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.earlier_writes import EarlierWrites
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.limits.pipeline_parts import PipelineParts
 from kvservice.dispatch.node_commands import NodeCommands
-from kvservice.dispatch.pipeline_parts import PipelineParts
-from kvservice.dispatch.read_modes import ReadModes
+from kvservice.dispatch.reads.read_modes import ReadModes
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import Loading, RedanError, ShardUnreachable
 from kvservice.node.components import OtherShards

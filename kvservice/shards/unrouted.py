@@ -17,11 +17,11 @@ from functools import partial
 from itertools import takewhile
 from typing import Final
 
-from kvservice.dispatch.admission import ANSWERED
+from kvservice.dispatch.admission.rules import ANSWERED
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.holds import Holds
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.shared_calls import SharedSession
 from kvservice.dispatch.status import Timers
 from kvservice.errors import Moved, NotAppliedError, OutcomeUnknownError, Overloaded, RedanError

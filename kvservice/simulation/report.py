@@ -11,7 +11,7 @@ from time import process_time
 from traceback import format_exception
 from typing import Final, NamedTuple
 
-from kvservice.dispatch.defects import SessionFailedError
+from kvservice.dispatch.clients.defects import SessionFailedError
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.faults import FAULTS

@@ -1,7 +1,7 @@
 """Makes applying an entry take virtual time, which depends on its commands and on the speed of the host.
 
 The entry pauses for that time, as a long one does on a real node. Where the leader runs its clients' calls one by one,
-each takes its own part, so that dispatch/leader/write_costs can tell them apart.
+each takes its own part, so that dispatch/limits/write_costs can tell them apart.
 
 Guarantees: an entry without a cost does not pause. One with a ``costly_write`` takes only as long as it costs.
 """
@@ -12,7 +12,7 @@ import re
 from typing import Any, Final
 
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.keyspace.pausing import pause
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Reply

@@ -22,7 +22,7 @@ from pathlib import Path
 from time import perf_counter
 from typing import Final, Protocol
 
-from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.errors import RequestError
 from kvservice.keyspace.slots import SLOTS
 from kvservice.observability.logs import Event, Log

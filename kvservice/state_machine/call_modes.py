@@ -47,7 +47,7 @@ WALK: Final = Mode.WALK
 
 
 class Meter(Protocol):
-    """Keeps the statistics and the slow log (dispatch/command_meter); the state machine may not read a clock."""
+    """Keeps statistics and the slow log (dispatch/execution/command_meter); the state machine may not read a clock."""
 
     def record(self, specs: Specs, commands: list[Args], count: int, timing: Timing) -> None:
         """Record that the first ``count`` of the commands have just run."""

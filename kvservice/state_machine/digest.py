@@ -9,7 +9,7 @@ Guarantees: the digest depends only on the entries since index 0, whether the no
 a snapshot in between. Expired keys do not count, whether a node has removed them or not. Nor does the order of keys
 within a slot, which depends on that. A rotation step reads about ``ROTATION_KEYS`` keys or ``ROTATION_SLOTS`` slots at
 most, and only a sample of a long value.
-Leaves to the caller: sending checkpoints to peers, and comparing them (dispatch/divergence).
+Leaves to the caller: sending checkpoints to peers, and comparing them (dispatch/execution/divergence).
 Cost (one core): 0.8 us per entry; 0.04 us per integer and 0.3 us per string in the reply of a write; 0.4 ms per
 checkpoint that reads keys, at most once a second.
 Reference: etcd's ``corruption check``, which hashes all keys instead of keeping a chain.

@@ -7,7 +7,7 @@ An entry whose replies nobody waits for, as on a follower or at a restart, is ap
 reads are not run, and none of its replies is kept.
 
 Guarantees: the keys and the digest do not depend on the budget. The replies exceed it by one reply at most.
-Leaves to the caller: calling ``renew`` before each caller's commands (dispatch/runner).
+Leaves to the caller: calling ``renew`` before each caller's commands (dispatch/execution/runner).
 """
 
 from __future__ import annotations

@@ -15,11 +15,11 @@ from unittest.mock import patch
 from msgspec.structs import replace
 
 from kvservice.dispatch.batch import Batch
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding import forwarder
 from kvservice.dispatch.forwarding.forwarded import RemoteSession
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.runner import Runner
 from kvservice.protocol.reply import Reply
 from kvservice.simulation.disk import SimulatedDisk
 from kvservice.state_machine.machine import Machine

@@ -15,10 +15,10 @@ from textwrap import dedent
 from unittest.mock import patch
 
 from kvservice.assembly.replica import ReplicaParts
-from kvservice.dispatch.admitter import Admitter
+from kvservice.dispatch.admission.admitter import Admitter
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.watch import ClientWatches
-from kvservice.dispatch.leader.maxmemory import MemoryLimit
+from kvservice.dispatch.limits.maxmemory import MemoryLimit
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.scripts.runs import ScriptRuns
 from kvservice.state_machine.machine import Machine

@@ -316,7 +316,10 @@ EXPECTED: Final = {
     "lets later input overtake the rest of a divided pipeline": Expected(
         ("applied once", "linearizability", "invalid command", "AssertionError"),
         SHARED._replace(
-            thresholds=(("dispatch.pipeline_parts.FIRST_OTHERS", 1), ("dispatch.connections.JOINED_BYTES_MAX", 0))
+            thresholds=(
+                ("dispatch.limits.pipeline_parts.FIRST_OTHERS", 1),
+                ("dispatch.connections.JOINED_BYTES_MAX", 0),
+            )
         ),
     ),
     "drops a pop at its handover": Expected("queue", QUEUES._replace(fronts=True)),

@@ -8,10 +8,10 @@ from functools import partial
 from unittest.mock import patch
 
 from kvservice.assembly.replica import ReplicaParts
-from kvservice.dispatch import unfolding
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.execution import unfolding
 from kvservice.dispatch.router import Router
 from kvservice.protocol.table import CommandTable
 from tests.simulation.planted_between_paths import edited

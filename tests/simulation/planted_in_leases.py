@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from kvservice.dispatch.unapplied_keys import UnappliedKeys
+from kvservice.dispatch.reads.unapplied_keys import UnappliedKeys
 from kvservice.protocol.table import CommandSpec
 from replication import lease_grants
 from replication.core.messages import LeaseMessage, LeaseRecall

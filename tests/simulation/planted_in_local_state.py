@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from kvservice.commands.internal import request_ids
-from kvservice.dispatch.key_upkeep import KeyUpkeep
+from kvservice.dispatch.expiry.key_upkeep import KeyUpkeep
 from kvservice.state_machine.context import Context
 from tests.simulation.planted_between_paths import edited
 from tests.simulation.planted_in_shards import rewritten

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from kvservice.commands.internal import txn
-from kvservice.dispatch.leader.expired_leases import LeaseExpiry
+from kvservice.dispatch.expiry.expired_leases import LeaseExpiry
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.leases import LeaseTable
 

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding.forwarded import RemoteSession
-from kvservice.dispatch.runner import Runner
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from kvservice.dispatch.slicing.index_writers import IndexWriters
+from kvservice.dispatch.limits.index_writers import IndexWriters
 from kvservice.search.content import Index
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.document_clients import DocumentClient, DocumentLedger

@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from kvservice.dispatch.leader.maxmemory import MemoryLimit
+from kvservice.dispatch.limits.maxmemory import MemoryLimit
 from kvservice.simulation.clients import Client
 from kvservice.simulation.mixers import Mixer
 from kvservice.simulation.process import Process

@@ -6,8 +6,8 @@ from unittest.mock import patch
 import pytest
 
 from kvservice.cluster.fitness import Fitness
-from kvservice.cluster.flow_control import FlowControl
-from kvservice.dispatch.leader.throttle import Throttle
+from kvservice.dispatch.limits.flow_control import FlowControl
+from kvservice.dispatch.limits.throttle import Throttle
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.overload import OVERLOADS
 from kvservice.simulation.report import simulate

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from kvservice.dispatch.lag import MISSED_ENTRIES
+from kvservice.dispatch.execution.lag import MISSED_ENTRIES
 from tests.harness.cluster_processes import ClusterProcesses, missing, store
 from tests.harness.process import readyz
 

@@ -5,7 +5,7 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
-from kvservice.dispatch.pipeline_parts import FIRST_OTHERS, PART_NS_MAX
+from kvservice.dispatch.limits.pipeline_parts import FIRST_OTHERS, PART_NS_MAX
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.shard_processes import ShardProcesses

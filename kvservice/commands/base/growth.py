@@ -2,7 +2,7 @@
 
 ``SETBIT key 120000000 1`` has 40 bytes and makes a string of 15 MB, and COPY or SUNIONSTORE add as much as they read.
 The specs of such commands have ``sizes_after``, which the leader calls before it proposes them
-(dispatch/leader/growth). Any other write adds no more than a constant multiple of its own size, plus a constant;
+(dispatch/limits/growth). Any other write adds no more than a constant multiple of its own size, plus a constant;
 ``test_predicted_growth.py`` checks that for the whole command table.
 
 Guarantees: nothing is run or changed. For a command that will fail, the sizes are arbitrary.

@@ -1,7 +1,7 @@
 """Opening and closing a hash that may have deadlines, and the removal of its expired fields.
 
 The content of a hash enters digests, cursors and encodings, so no node removes a field on its own. Only log entries do:
-a write to the hash, and the command that the leader proposes (dispatch/leader/expired_fields)::
+a write to the hash, and the command that the leader proposes (dispatch/expiry/expired_fields)::
 
     REDAN.HEXPIRED <limit> <key> …    removes up to ``limit`` expired fields in all, from the hashes in this order
 

@@ -48,9 +48,9 @@ from kvservice.dispatch.clients.confirmations import Confirmations
 from kvservice.dispatch.clients.due_keys import DueKeys
 from kvservice.dispatch.clients.needed_keys import NeededKeys
 from kvservice.dispatch.clients.undelivered import RETRY_SECONDS, UndeliveredElements
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.internal_client import InternalClient, InternalSession
 from kvservice.dispatch.leader.dead_nodes import DeadNodes
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.slicing.long_replies import encode_ahead
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import LeadershipLost, Moved, RedanError, RequestError

@@ -27,8 +27,8 @@ from typing import Final
 
 from kvservice.commands.internal.blocked_clients import WAITS
 from kvservice.commands.internal.locks import LEAVE, LOCK
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.internal_client import InternalClient, InternalSession
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import NotAppliedError, OutcomeUnknownError, RedanError, ShuttingDown
 from kvservice.protocol.reply import ErrorReply, Pending, Reply

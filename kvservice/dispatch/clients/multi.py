@@ -5,7 +5,7 @@ Commands after MULTI are queued in the session. EXEC turns them into one interna
 transaction (CONFIG, CLIENT, SELECT …) run on this node after the data commands, and all replies keep their positions.
 
 Guarantees: a command that cannot be queued is refused at once, and EXEC then runs nothing.
-Leaves to the caller: the checks that apply to every command (dispatch/admitter).
+Leaves to the caller: the checks that apply to every command (dispatch/admission/admitter).
 Reference: Redis ``multi.c``, and ``rejectCommand`` in ``server.c``.
 """
 
@@ -19,13 +19,13 @@ from typing import Final, NamedTuple, cast
 
 from kvservice.commands.generic.keys import selected_database
 from kvservice.commands.internal.transactions import Whole, composed, encoded, name_for
-from kvservice.dispatch.admission import ANSWERED, answered, ping_of_subscriber
+from kvservice.dispatch.admission.plain_port import refusal_in_transaction
+from kvservice.dispatch.admission.rules import ANSWERED, answered, ping_of_subscriber
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.dispatcher import Dispatcher
 from kvservice.dispatch.internal_client import InternalClient
-from kvservice.dispatch.plain_port import refusal_in_transaction
-from kvservice.dispatch.room import Room
+from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import CrossSlot, OutcomeUnknownError, RedanError, RequestError, TransactionAborted

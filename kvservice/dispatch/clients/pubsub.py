@@ -29,8 +29,8 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from kvservice.commands.pubsub import HEAR, HEAR_NOT
-from kvservice.dispatch.admission import ANSWERED, answered
-from kvservice.dispatch.deferred import Deferred
+from kvservice.dispatch.admission.rules import ANSWERED, answered
+from kvservice.dispatch.clients.deferred import Deferred
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.dead_nodes import GONE_SECONDS, DeadNodes
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds

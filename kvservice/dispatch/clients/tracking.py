@@ -25,9 +25,9 @@ from sys import maxsize
 from typing import Final
 
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import InternalSession
-from kvservice.dispatch.runner import Runner
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.listeners import Interest
 from kvservice.node.commands.tracking import caching_mode

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.dispatch.leader_query import HERE, LeaderQuery
+from kvservice.dispatch.forwarding.leader_query import HERE, LeaderQuery
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.node.this_node import ThisNode

@@ -9,7 +9,7 @@ Leaves to the caller: calling ``finish`` or ``discard``.
 
 from __future__ import annotations
 
-from kvservice.dispatch.replies_for_peers import TOO_LONG
+from kvservice.dispatch.forwarding.replies_for_peers import TOO_LONG
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_codec import decode_replies

@@ -23,18 +23,18 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.key_uses import record_uses
 from kvservice.dispatch.forwarding.pending_call import IS_ORDERED, IS_SHARED, NO_TOUCH, SKIPS_SLOW_LOG, TRACKS_SCRIPTS
 from kvservice.dispatch.forwarding.received_batches import ConnectionsPort, ReceivedBatches
+from kvservice.dispatch.forwarding.replies_for_peers import TOO_LONG, ReplyTooLong, encode_for_peer
 from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.holds import Holds
-from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
-from kvservice.dispatch.read_modes import ReadModes
-from kvservice.dispatch.replies_for_peers import TOO_LONG, ReplyTooLong, encode_for_peer
-from kvservice.dispatch.room import Room
+from kvservice.dispatch.limits.reserved_memory import ReservedMemory
+from kvservice.dispatch.limits.room import Room
+from kvservice.dispatch.reads.read_modes import ReadModes
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.slicing.paused_entries import PausedEntries
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import Busy, NoLeader, RequestError
@@ -327,7 +327,7 @@ class ForwardedStream:
         holds: Holds,
         paused_entries: PausedEntries,
         room: Room,
-        admitted_writes: AdmittedWrites,
+        reserved_memory: ReservedMemory,
         connections: ConnectionsPort,
         peer: str,
         wake: Callable[[], None],
@@ -364,7 +364,7 @@ class ForwardedStream:
             read_modes,
             paused_entries,
             room,
-            admitted_writes,
+            reserved_memory,
             connections,
             peer,
             self._wake_for_batches,
@@ -534,7 +534,7 @@ class ForwardedStream:
     # -- for its sessions ---------------------------------------------------------------------------------------------
 
     def answered(self, call_id: int, replies: list[Reply], work_ns: int = 0) -> None:
-        """Send the replies of a call, and how long its commands have run (dispatch/pipeline_parts)."""
+        """Send the replies of a call, and how long its commands have run (dispatch/limits/pipeline_parts)."""
         if size_of(replies) > RESPONSE_BYTES_MAX and not self._has_ended:
             reply_bytes_max = min(REPLY_BYTES_MAX, self._config.output_buffer_bytes_max + HEAD_BYTES)
             replies = within(replies, reply_bytes_max, self.call_bytes_max + HEAD_BYTES)

@@ -14,9 +14,9 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.pending_call import PendingCall, arrival
-from kvservice.dispatch.runner import Runner
 from kvservice.errors import LeadershipLost
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.origins import end_of_origin_header, places_of

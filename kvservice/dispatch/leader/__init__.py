@@ -1,0 +1,1 @@
+"""Cleanup that the leader proposes: after dead nodes, abandoned imports, and a log whose time is ahead."""

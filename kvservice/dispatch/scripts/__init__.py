@@ -1,0 +1,1 @@
+"""Runs Lua scripts and functions on the leader, and puts their writes into the log."""

@@ -16,8 +16,8 @@ from typing import Final, Protocol
 from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.generic.keys import selected_database
 from kvservice.commands.scripting.scripts import Work
-from kvservice.dispatch.admission import too_new
-from kvservice.dispatch.leader.growth import StoredSizes, grows_string
+from kvservice.dispatch.admission.rules import too_new
+from kvservice.dispatch.limits.growth import StoredSizes, grows_string
 from kvservice.dispatch.scripts.commands_compiled import PlainCalls
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
 from kvservice.errors import CrossSlot, NotWithShards, OutOfMemory, RedanError, RequestError

@@ -13,16 +13,16 @@ from msgspec.structs import replace
 
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, AdmittedWrites
-from kvservice.dispatch.leader_query import HERE, LeaderQuery
-from kvservice.dispatch.room import Room
+from kvservice.dispatch.execution.runner import Runner
+from kvservice.dispatch.forwarding.leader_query import HERE, LeaderQuery
+from kvservice.dispatch.limits.reserved_memory import LARGE_BYTES, ReservedMemory
+from kvservice.dispatch.limits.room import Room
+from kvservice.dispatch.limits.write_limits import Growth
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.commands import NOT_ALLOWED
 from kvservice.dispatch.scripts.parts import CallInParts
 from kvservice.dispatch.scripts.scheduler import NotBusy
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
-from kvservice.dispatch.write_limits import Growth
 from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError, TransactionAborted
 from kvservice.node.acl.prefixes import PrefixesBySpec, prefixes_of
 from kvservice.node.cluster_shape import is_clustered
@@ -82,7 +82,7 @@ class ScriptHost:
         runner: Runner,
         router: Router,
         room: Room,
-        admitted_writes: AdmittedWrites,
+        reserved_memory: ReservedMemory,
         monitors: Monitors,
         new_call: Callable[[Session], ServerCall],
     ) -> None:
@@ -95,7 +95,7 @@ class ScriptHost:
         self._runner = runner
         self._router = router
         self._room = room
-        self._admitted_writes = admitted_writes
+        self._reserved_memory = reserved_memory
         self._monitors = monitors
         self._new_call = new_call
         self._session = Session(0, "", "", 0.0)
@@ -146,20 +146,20 @@ class ScriptHost:
     @property
     def string_bytes_max(self) -> int:
         """The length to which a command may grow a string."""
-        return self._admitted_writes.string_bytes_max
+        return self._reserved_memory.string_bytes_max
 
     def refusal_of_growth(
         self, added_bytes: int, largest_bytes: int, string_bytes: int, stored_bytes: int
     ) -> RedanError | None:
         """Return why the writes of one entry may not add so much memory, by the rule for transactions."""
         growth = Growth({}, added_bytes, largest_bytes, 0, string_bytes)
-        return self._admitted_writes.refusal(growth, stored_bytes)
+        return self._reserved_memory.refusal(growth, stored_bytes)
 
     def reserve(self, added_bytes: int) -> None:
         """Count memory that the entry which is about to be proposed will add, until that is applied."""
         if added_bytes >= LARGE_BYTES:
             # It is counted with the open batch, which is proposed right after that entry.
-            self._admitted_writes.reserve(self._router.open_batch(), added_bytes)
+            self._reserved_memory.reserve(self._router.open_batch(), added_bytes)
 
     def prefixes_for(self, session: Session) -> PrefixesBySpec:
         """Return the keys that a restricted session may access with each command."""

@@ -15,8 +15,8 @@ from functools import partial
 from msgspec.structs import replace
 
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import NoLeader, OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply

@@ -18,9 +18,9 @@ from collections import deque
 from typing import Final, Protocol
 
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.pipeline_parts import note_timeout
+from kvservice.dispatch.execution.runner import Runner
+from kvservice.dispatch.limits.pipeline_parts import note_timeout
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.status import Timers, UniqueIds
 from kvservice.errors import NoLeader, OutcomeUnknownError
 from kvservice.node.this_node import ThisNode

@@ -1,0 +1,1 @@
+"""Runs long reads, writes and replies in slices, so that the event loop keeps serving."""

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from kvservice.dispatch.clients.pauses import Pauses
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding.forwarder import Forwarder
-from kvservice.dispatch.leader.throttle import Throttle
-from kvservice.dispatch.pauses import Pauses
-from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.limits.throttle import Throttle
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.state_machine.machine import Machine
 

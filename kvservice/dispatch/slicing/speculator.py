@@ -19,8 +19,8 @@ from time import perf_counter_ns
 from typing import Final
 
 from kvservice.commands.internal import request_ids
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.holds import Holds
-from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.slicing.scheduler import POLL_SECONDS, Task
 from kvservice.keyspace.pausing import Sliced
 from kvservice.protocol.session import Hold, Session

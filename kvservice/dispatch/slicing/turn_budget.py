@@ -3,7 +3,7 @@
 No single one of them needs to be long: a few hundred searches of a list would block the node for seconds. So whoever
 runs commands asks here before each one that may be slow. Once the budget is used up:
 
-    a read          waits for the next log entry, which can pause between commands (dispatch/runner)
+    a read          waits for the next log entry, which can pause between commands (dispatch/execution/runner)
     an entry        begins in a later turn (dispatch/slicing/long_entries)
     a node command  holds its session, which is released in a later turn (dispatch/connections)
 

@@ -18,7 +18,7 @@ import msgspec
 from msgspec.inspect import IntType, ListType, Metadata, StructType, Type, UnionType, type_info
 from starlette.requests import Request
 
-from kvservice.dispatch.entry_sizes import CARRIED_BYTES_MAX
+from kvservice.dispatch.admission.entry_sizes import CARRIED_BYTES_MAX
 from kvservice.grpc.calls import Gate
 from kvservice.grpc.decoded_memory import FIELD_BYTES
 from kvservice.grpc.field_counts import count_json_values

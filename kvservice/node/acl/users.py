@@ -8,7 +8,7 @@ The default user also has the passwords of node/acl/required: the cluster's, or 
 
 Guarantees: passwords are compared by their hashes, in constant time. A session that has logged in while the node was
 starting or cut off ends when the node learns that its password was removed.
-Leaves to the caller: calling ``forbids`` (dispatch/admission).
+Leaves to the caller: calling ``forbids`` (dispatch/admission/rules).
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class Permissions:
         self.on_revision: dict[Callable[[], None], None] = {}
         """Called after any change of ``rules``, also one that concerns no session, such as a new user."""
         self.on_applied: Callable[[Sequence[Session]], object] = unconnected()
-        """Called with the sessions to which changed rules have been applied (dispatch/earlier_writes)."""
+        """Called with the sessions to which changed rules have been applied (dispatch/clients/earlier_writes)."""
         self.has_caught_up: Callable[[], bool] = unconnected(lambda: True)
         """Returns whether the node has caught up with its leader at some time since it started."""
         self.follows_leader: Callable[[], bool] = unconnected(lambda: True)

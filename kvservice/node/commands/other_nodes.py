@@ -26,7 +26,7 @@ MEMBER_SECONDS: Final = 1.0
 """How long the members of a shard have to answer."""
 WAIT_SECONDS: Final = MEMBER_SECONDS + 0.5
 EARLIER_WRITES_SECONDS_MAX: Final = 60.0
-"""How long a command that stops clients waits for the writes that they have under way (dispatch/earlier_writes)."""
+"""How long a command that stops clients waits for their writes under way (dispatch/clients/earlier_writes)."""
 WRITES_REMAIN: Final = ErrorReply(
     OutcomeUnknownError("outcome: the command has taken effect, but earlier writes of its clients may still be applied")
 )

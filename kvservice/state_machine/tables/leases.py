@@ -11,7 +11,7 @@ the others:
     given exactly the lease's deadline, to the millisecond       stays attached
 
 Once the log has passed its deadline, a lease does not exist for any command. The leader proposes its removal
-(dispatch/leader/expired_leases), and its locks go to the next waiters.
+(dispatch/expiry/expired_leases), and its locks go to the next waiters.
 
 Guarantees: lease numbers and lock tokens only grow, even after a restore from an old backup, because they are never
 below the log's time in ms, plus all by which that was set back. No token is issued twice. The digest is updated only

@@ -9,7 +9,7 @@ log entry (commands/internal/notifications) or by a write that finds it. ``expir
 same position on every node. Keys that had expired earlier produce no event.
 
 Guarantees: while events are disabled, they cost one check per command.
-Leaves to the caller: proposing the removal of expired keys (dispatch/leader/expired_keys); delivering messages
+Leaves to the caller: proposing the removal of expired keys (dispatch/expiry/expired_keys); delivering messages
 (``Context.publish``).
 """
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvservice.cluster.cut_off import CutOffDetector
-from tests.kvservice.dispatch.test_lag import STEP_MS, LaggingNode
+from tests.kvservice.dispatch.execution.test_lag import STEP_MS, LaggingNode
 
 
 class Follower(LaggingNode):

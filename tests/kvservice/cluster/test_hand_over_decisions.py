@@ -8,7 +8,7 @@ from msgspec import msgpack
 
 from kvservice.cluster import fitness
 from kvservice.cluster.fitness import CONDITION_CHECKS, REFUSE_WRITES_MS, Condition, Fitness, Resources
-from kvservice.dispatch.lag import LagReport
+from kvservice.dispatch.execution.lag import LagReport
 from replication.core.membership import Configuration
 from replication.node import Node
 from replication.sync_timer import HUNG_MS

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from kvservice.cluster import readiness
-from kvservice.dispatch.lag import MISSED_ENTRIES, Lag
+from kvservice.dispatch.execution.lag import MISSED_ENTRIES, Lag
 from replication.core.membership import Configuration
 from replication.core.messages import AppendEntries, Heartbeat, InstallSnapshot
 from replication.core.raft import Settings

@@ -13,7 +13,7 @@ from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.removal import ASK_TICKS, DISCONNECT_TICKS, EARLY_TICKS, Removal
 from kvservice.cluster.view import GroupView
-from kvservice.dispatch.divergence import Agreement
+from kvservice.dispatch.execution.divergence import Agreement
 from kvservice.errors import Loading
 from replication.core.membership import Configuration
 from replication.node import Node

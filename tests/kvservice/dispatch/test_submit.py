@@ -19,7 +19,7 @@ def wall_clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """A wall clock in ms that a test sets, for reads and holds."""
     now = [START_MS]
     monkeypatch.setattr(FakeNode, "wall_clock_ms", lambda _node: now[0])
-    monkeypatch.setattr("kvservice.dispatch.pauses.time_ns", lambda: now[0] * 1_000_000)
+    monkeypatch.setattr("kvservice.dispatch.clients.pauses.time_ns", lambda: now[0] * 1_000_000)
     return now
 
 

@@ -4,14 +4,14 @@ import asyncio
 
 import pytest
 
-from kvservice.dispatch import backpressure
-from kvservice.dispatch.backpressure import STALL_POLLS
+from kvservice.dispatch.limits import backpressure
+from kvservice.dispatch.limits.backpressure import STALL_POLLS
 from kvservice.gateway.connection import READ_SLICE_BYTES, Connection
 from kvservice.gateway.outbox import Outbox
 from kvservice.node import memory_budget
 from kvservice.protocol.limits import Limits
 from kvservice.search.indexes import Indexes
-from tests.kvservice.dispatch.leader.test_throttle import slow_writes, use_up_tokens
+from tests.kvservice.dispatch.limits.test_throttle import slow_writes, use_up_tokens
 from tests.kvservice.fake_node import FakeNode, resp
 from tests.kvservice.gateway.test_connection import Wire, small_node
 

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvservice.dispatch.pipeline_parts import FIRST_OTHERS
+from kvservice.dispatch.limits.pipeline_parts import FIRST_OTHERS
 from kvservice.dispatch.scripts import runs
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.scripts import script_digest

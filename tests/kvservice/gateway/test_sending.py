@@ -5,8 +5,8 @@ import json
 import msgspec
 import pytest
 
-from kvservice.dispatch import replies_for_peers
 from kvservice.dispatch.clients import pubsub, tracking
+from kvservice.dispatch.forwarding import replies_for_peers
 from kvservice.dispatch.forwarding.forwarded import ReceivedCall, RemoteSession
 from kvservice.errors import RequestError
 from kvservice.gateway import connection as connection_module

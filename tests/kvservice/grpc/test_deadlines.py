@@ -7,13 +7,13 @@ import asyncio
 import pytest
 
 from kvservice.dispatch import router
-from kvservice.dispatch.leader import throttle
+from kvservice.dispatch.limits import throttle
 from kvservice.errors import DeadlinePassed
 from kvservice.grpc import session
 from kvservice.protocol.session import Hold
 from redan.kv.v1 import kv_pb2
 from tests.harness.async_waiting import until
-from tests.kvservice.dispatch.leader.test_throttle import slow_writes, use_up_tokens
+from tests.kvservice.dispatch.limits.test_throttle import slow_writes, use_up_tokens
 from tests.kvservice.grpc.local_node import LocalNode, failure_of, serving
 from tests.kvservice.grpc.test_pipeline import batch
 from tests.kvservice.grpc.test_read_modes import lose_leader

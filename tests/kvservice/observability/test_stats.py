@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import re
 
-from kvservice.dispatch.admission import ANSWERED
+from kvservice.dispatch.admission.rules import ANSWERED
 from kvservice.errors import NoAuthentication, OutOfMemory, RedanError, RequestError, WrongType
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import ERRORS_MAX, RATE_SAMPLES, PeerTraffic, Rate, Stats

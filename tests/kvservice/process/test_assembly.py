@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.key_upkeep import KeyUpkeep
+from kvservice.dispatch.expiry.key_upkeep import KeyUpkeep
 from kvservice.node.duties import Duties
 from kvservice.process import server, user_files
 from kvservice.protocol.reply import OK, Pending
@@ -59,7 +59,7 @@ def test_every_callback_that_is_assigned_later_starts_as_unconnected():
 async def test_node_with_forgotten_connection_does_not_start(tmp_path, monkeypatch):
     monkeypatch.setattr(Connections, "route_by", lambda _connections, _routing: None)
     node = LocalServer(tmp_path)
-    with pytest.raises(AssertionError, match=r"not connected: \['[^']*dispatch/admitter.py:\d+'\]"):
+    with pytest.raises(AssertionError, match=r"not connected: \['[^']*dispatch/admission/admitter.py:\d+'\]"):
         await node.ended()
     await node.server.group.close(seal=False)
     assert not node.server.is_started

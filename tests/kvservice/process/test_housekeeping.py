@@ -8,7 +8,7 @@ from typing import cast
 
 import pytest
 
-from kvservice.dispatch.key_upkeep import EXPIRE_KEYS, EXPIRE_SLICE_NS, KeyUpkeep
+from kvservice.dispatch.expiry.key_upkeep import EXPIRE_KEYS, EXPIRE_SLICE_NS, KeyUpkeep
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
 from kvservice.keyspace.slots import SLOT_RANGES
@@ -131,7 +131,7 @@ def test_many_keys_expiring_at_once_are_removed_incrementally(ticker: Ticker, mo
     node = ticker.node
     count = 5 * EXPIRE_KEYS
     node.run(node.peer(), *(f"SET k{number} v PX 100" for number in range(count)))
-    monkeypatch.setattr("kvservice.dispatch.key_upkeep.EXPIRE_SECONDS", 0.0)
+    monkeypatch.setattr("kvservice.dispatch.expiry.key_upkeep.EXPIRE_SECONDS", 0.0)
     for _ in range(4):
         ticker.tick()
         node.commit()
@@ -170,7 +170,7 @@ def test_active_expiry_stops_while_node_is_paused_draining_or_disabled_by_debug(
 def test_active_expiry_removes_no_keys_while_log_entry_is_partially_applied(ticker: Ticker, monkeypatch) -> None:
     node, db = ticker.node, ticker.node.machine.databases[0]
     node.run(node.peer(), *(f"SET k{number} v PX 100" for number in range(5 * EXPIRE_KEYS)))
-    monkeypatch.setattr("kvservice.dispatch.key_upkeep.EXPIRE_SECONDS", 0.0)
+    monkeypatch.setattr("kvservice.dispatch.expiry.key_upkeep.EXPIRE_SECONDS", 0.0)
     ticker.tick(200)
     ticker.settle()
     ticker.tick()
@@ -375,7 +375,7 @@ def test_active_expiry_shrinks_its_batches_when_keys_are_slow_to_remove(
         return limit, len(limits) < 5
 
     ticker.node.run(ticker.node.peer(), "SET k v EX 1000")
-    monkeypatch.setattr("kvservice.dispatch.key_upkeep.expire_slice", expire)
+    monkeypatch.setattr("kvservice.dispatch.expiry.key_upkeep.expire_slice", expire)
     ticker.node.upkeep.now_ns = lambda: next(clock)
     ticker.tick()
     ticker.node.turn()

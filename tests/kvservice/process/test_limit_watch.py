@@ -15,7 +15,7 @@ def limits_of(node):
         replica.this_node.budget.limit_bytes,
         replica.config.value_bytes_max,
         replica.this_node.budget.all_clients_bytes_max,
-        replica.admitted_writes.process_bytes,
+        replica.reserved_memory.process_bytes,
         replica.status.log_bytes_max,
         replica.machine.replies.bytes_max,
         replica.machine.notifications.history.bytes_max,

@@ -32,7 +32,7 @@ class Clocks:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.wall_ms = 1_700_000_000_000
         self._steady_ms = 500_000
-        for module in ("process.server", "dispatch.runner", "dispatch.pauses"):
+        for module in ("process.server", "dispatch.execution.runner", "dispatch.clients.pauses"):
             monkeypatch.setattr(f"kvservice.{module}.time_ns", lambda: self.wall_ms * 1_000_000)
         monkeypatch.setattr("kvservice.cluster.group.boot_clock_ms", lambda: self._steady_ms)
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvservice.commands.search import reading
-from kvservice.dispatch.slicing import indexing, queries
+from kvservice.dispatch.indexes import indexing, queries
 from kvservice.search import indexes
 from kvservice.search.postings import Numbers
 from tests.kvservice.dispatch.slicing.long_work import next_slices

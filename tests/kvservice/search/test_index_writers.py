@@ -3,7 +3,8 @@
 import pytest
 
 from kvservice.commands.search import reading
-from kvservice.dispatch.slicing import index_writers, indexing
+from kvservice.dispatch.indexes import indexing
+from kvservice.dispatch.limits import index_writers
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.session import Hold
 from tests.kvservice.dispatch.slicing.long_work import next_slices

@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 
 from kvservice.commands.search import information, reading
-from kvservice.dispatch.slicing import queries
+from kvservice.dispatch.indexes import queries
 from tests.kvservice.search.indexed_node import IndexedNode, plain
 from tests.kvservice.search.test_index_users import FORMS
 

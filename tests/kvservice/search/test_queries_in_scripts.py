@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvservice.dispatch.slicing.queries import WITHDRAWN_KEYS_MAX
+from kvservice.dispatch.indexes.queries import WITHDRAWN_KEYS_MAX
 from kvservice.keyspace.pausing import PIECE
 from kvservice.search.content import Index
 from tests.kvservice.dispatch.slicing.long_work import next_slices

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.execution.runner import Runner
 from kvservice.errors import RequestError
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats

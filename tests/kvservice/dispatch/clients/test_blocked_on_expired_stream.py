@@ -7,7 +7,7 @@ import pytest
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.protocol.reply import ErrorReply
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
-from tests.kvservice.dispatch.leader.test_expired_keys import listen, pass_ticks
+from tests.kvservice.dispatch.expiry.test_expired_keys import listen, pass_ticks
 from tests.kvservice.fake_node import FakeNode, resp
 from tests.kvservice.process.test_housekeeping import Ticker
 from tests.kvservice.state_machine.snapshot_copies import loaded_from

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvservice.dispatch.lag import FORWARD_ENTRIES, FORWARD_MS
+from kvservice.dispatch.execution.lag import FORWARD_ENTRIES, FORWARD_MS
 from kvservice.errors import Busy, LeadershipLost, OutOfMemory
 from kvservice.protocol.reply import OK
 from redan.raft.v1 import raft_pb2

@@ -20,7 +20,7 @@ from kvservice.errors import NotAppliedError, OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import CONNECTION
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, moves
-from tests.kvservice.dispatch.lease_holder import Holder
+from tests.kvservice.dispatch.reads.lease_holder import Holder
 from tests.kvservice.fake_node import FakeNode, Peer
 from tests.simulation.planted_between_paths import edited
 

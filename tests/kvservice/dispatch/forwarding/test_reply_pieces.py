@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvservice.dispatch.forwarding import forwarded
-from kvservice.dispatch.replies_for_peers import ReplyTooLong
+from kvservice.dispatch.forwarding.replies_for_peers import ReplyTooLong
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from
 from tests.kvservice.fake_node import texts
 

@@ -1,0 +1,1 @@
+"""Removes expired keys, fields and leases, in the log or beside it."""

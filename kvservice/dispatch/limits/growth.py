@@ -1,0 +1,157 @@
+"""Estimates what a write, or the commands of a transaction, will add to the keys (commands/base/growth).
+
+Guarantees: nothing is run or changed. Each command is estimated as if the earlier ones had run.
+Leaves to the caller: reserving that memory, or refusing the write (dispatch/limits/reserved_memory).
+"""
+
+from __future__ import annotations
+
+from collections import ChainMap
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from kvservice.commands.generic.keys import names_database
+from kvservice.dispatch.batch import COMMAND_BYTES
+from kvservice.dispatch.limits.write_limits import Growth, Place
+from kvservice.errors import RequestError
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.values import Value, cost_of
+from kvservice.node.memory_budget import HEADROOM_BYTES_MIN, maxmemory_within
+from kvservice.protocol.payload import logged_database
+from kvservice.protocol.table import Args, CommandSpec
+
+STRING_GROUPS: Final = ("string", "bitmap")
+
+
+def excess_bytes_max(limit_bytes: int, process_bytes: int) -> int:
+    """Return how far one command may take the keys beyond their limit, as a value does that makes a full cache evict.
+
+    That is what a node has which is sized for the limit. Other members may have no more, even if this one has.
+    """
+    return min(max(limit_bytes, HEADROOM_BYTES_MIN), maxmemory_within(process_bytes) - limit_bytes)
+
+
+def grows_string(spec: CommandSpec) -> bool:
+    """Return whether what a command adds is part of a string that it changes in place."""
+    return spec.group in STRING_GROUPS
+
+
+class StoredSizes:
+    """The keys of one database, with no write between them and the next (``SizeOf``)."""
+
+    def __init__(self, db: Database) -> None:
+        self.db = db
+
+    def __call__(self, key: bytes, /) -> int:
+        """Return about how many bytes the value at a key takes."""
+        return _stored_bytes(self.db, key)
+
+    def stored(self, key: bytes, /) -> Value | None:
+        """Return the value that a key has now."""
+        return self.db.peek(key, self.db.clock.expired_ms)
+
+    def is_changing(self, _key: bytes, /) -> bool:
+        """Return False."""
+        return False
+
+    @property
+    def total_bytes(self) -> int:
+        """The size of all keys."""
+        return self.db.bytes_used
+
+
+class PredictedSizes(StoredSizes):
+    """The keys as they will be after the writes that are in flight, and the earlier ones of a transaction."""
+
+    def __init__(self, databases: Sequence[Database], db: int, in_flight: list[dict[Place, int]]) -> None:
+        # in_flight: the newest first.
+        super().__init__(databases[db])
+        self.databases = databases
+        self.own: dict[Place, int] = {}
+        self.are_databases_mixed = False
+        """Whether a command has taken keys to another database. A name then stands for its largest value in any."""
+        self.has_looked_inside = False
+        self._sizes = ChainMap(self.own, *in_flight) if in_flight else self.own
+        self._added_bytes = 0
+
+    def __call__(self, key: bytes, /) -> int:
+        """Return about how many bytes the value at a key will take."""
+        if self.are_databases_mixed:
+            return max([self._size_in(db, key) for db in self.databases])
+        return self._size_in(self.db, key)
+
+    def _size_in(self, db: Database, key: bytes) -> int:
+        size = self._sizes.get((db.index, key))
+        return _stored_bytes(db, key) if size is None else size
+
+    def stored(self, key: bytes, /) -> Value | None:
+        """Return the value that a key has now."""
+        self.has_looked_inside = True
+        return super().stored(key)
+
+    def is_changing(self, key: bytes, /) -> bool:
+        """Return whether a write is known that comes before this one and changes a key."""
+        return self.are_databases_mixed or (self.db.index, key) in self._sizes
+
+    @property
+    def total_bytes(self) -> int:
+        """The size of all keys."""
+        databases = self.databases if self.are_databases_mixed else [self.db]
+        return sum([db.bytes_used for db in databases]) + self._added_bytes
+
+    def resize(self, sizes: dict[bytes, int]) -> int:
+        """Note the sizes that a command gives to keys, and return what that adds."""
+        more = max(0, sum([size - self._size_in(self.db, key) for key, size in sizes.items()]))
+        self.own.update(((self.db.index, key), size) for key, size in sizes.items())
+        self._added_bytes += more
+        return more
+
+
+def _stored_bytes(db: Database, key: bytes) -> int:
+    value = db.peek(key, db.clock.expired_ms)
+    return 0 if value is None else cost_of(value)
+
+
+def estimate_growth(sizes: PredictedSizes, commands: Sequence[tuple[CommandSpec, Args]]) -> Growth:
+    """Return the growth that commands cause, one after the other."""
+    added = largest = copies = to_string = 0
+    is_uncertain = False
+    for spec, args in commands:
+        if spec.name == "select":
+            sizes.db = sizes.databases[logged_database(args)]
+        elif spec.sizes_after is None:
+            sizes.resize(_sizes_after_plain_write(spec, args, sizes))
+        else:
+            # A command with wrong arguments fails when it runs, and adds nothing.
+            with suppress(RequestError):
+                after = spec.sizes_after(args, sizes)
+                more = sizes.resize(after)
+                if _mixes_databases(spec, args):
+                    more = sum(after.values())  # The key of that name in this database stays.
+                added += more
+                largest = max(largest, more)
+                to_string = max(to_string, more if grows_string(spec) else 0)
+                copies += spec.deny_oom and len(spec.keys_of(args)) > 1
+                is_uncertain |= spec.deny_oom and sizes.has_looked_inside
+        sizes.are_databases_mixed |= _mixes_databases(spec, args)
+    # Most writes in flight are not recorded. They may enlarge what is copied, or change the elements that were read.
+    return Growth(sizes.own, added, largest, copies, to_string, needs_applied_keys=is_uncertain or copies > 1)
+
+
+def _mixes_databases(spec: CommandSpec, args: Args) -> bool:
+    if spec.name == "copy":
+        return names_database(args)
+    return spec.crosses_databases or spec.name == "swapdb"
+
+
+def _sizes_after_plain_write(spec: CommandSpec, args: Args, size_of: PredictedSizes) -> dict[bytes, int]:
+    """Return the sizes after a write that needs no room of its own, for the commands that copy its keys later."""
+    if spec.moves_data and not _mixes_databases(spec, args):
+        # It moves an element, which may be nearly all of its source.
+        source, target = spec.keys_of(args)
+        return {target: size_of(target) + size_of(source)}
+    if not spec.deny_oom:
+        return {}
+    carried = sum(map(len, args)) + COMMAND_BYTES
+    return {key: size_of(key) + carried for key in spec.keys_of(args)}
