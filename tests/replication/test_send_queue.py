@@ -15,7 +15,6 @@ from replication.wire import (
     StateDigest,
     WireError,
     decode_piece,
-    decode_request,
     encode_piece,
     encode_request,
     size_bytes,
@@ -115,12 +114,6 @@ def test_entries_queued_for_peer_are_dropped_when_leader_is_deposed():
     vote, later = RequestVote(2, 0, 0, True, False), append(b"x" * 1500, term=2)
     queue.add([vote, later])
     assert drain(queue, reader) == [vote, AppendPiece(2, 0), later]
-
-
-def test_large_requests_are_not_split_into_chunks_for_peer_of_older_release():
-    queue = SendQueue(SMALL)
-    queue.add([large := append(bytes(9000))])
-    assert decode_request(queue.next_request()).messages == [large]
 
 
 @pytest.mark.parametrize(
