@@ -10,6 +10,7 @@ from importlib import import_module
 import pytest
 
 from kvservice.protocol.reply_size import size_of
+from tests.harness.process import ROOT
 
 LIMITS = {
     "commands.base.blocking": {"TIMEOUT_MS_MAX": 9_223_369_837_831_520_255},
@@ -25,7 +26,6 @@ LIMITS = {
     "commands.hashes.expired_fields": {"UNNAMED_MAX": 32},
     "commands.hashes.field_expiry": {"REPEATED_BYTES_MAX": 256 << 20},
     "commands.hashes.random_fields": {"DRAWS_MAX": 500},
-    "commands.hyperloglog.registers": {"MERGED_RUNS": 5},
     "commands.internal.held_deadlines": {
         "HOLD_MS": 223_000_000_000_000,
         "FIELD_HOLD_MS": 60_300_000_000_000,
@@ -163,3 +163,8 @@ def test_limits_that_decide_log_entries_have_their_released_values(path):
 
 def test_estimated_size_of_replies_is_as_released():
     assert (size_of(1), size_of(b""), size_of([])) == (16, 12, 12)
+
+
+def test_sparse_hyperloglog_merges_as_many_runs_as_released():
+    # It is a constant of C, which the compiled module does not export.
+    assert "MERGED_RUNS = 5 " in (ROOT / "kvservice/commands/hyperloglog/registers_compiled.pyx").read_text()

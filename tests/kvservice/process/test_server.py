@@ -119,7 +119,8 @@ async def test_snapshot_received_during_log_replay_gives_loading_errors_until_lo
     assert await other.stopped() == 0
     [snapshot] = list_snapshots(tmp_path / "other" / "snapshots", other.disk)
     node = LocalServer(tmp_path / "data", read_mode="stale")
-    await said(node, "SET old v")
+    # With the feature level from a snapshot of its own, the node ends its start although it has applied no entry.
+    await said(node, "SAVE", "SET old v")
     shutil.copytree(tmp_path / "data", tmp_path / "killed")
     assert await node.stopped() == 0
 
@@ -134,7 +135,8 @@ async def test_snapshot_received_during_log_replay_gives_loading_errors_until_lo
         await replay(driver, scheduler)
 
     async def load_late(path: Path, disk: Disk, machine: Machine, scheduler: Scheduler) -> SnapshotMeta:
-        await loaded.wait()
+        if path.name == snapshot.path.name:
+            await loaded.wait()
         return await load_file(path, disk, machine, scheduler)
 
     monkeypatch.setattr(recovery, "replay", replay_and_receive)
