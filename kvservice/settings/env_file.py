@@ -17,6 +17,7 @@ from kvservice.settings.written_text import CONFIG_FILE_BYTES_MAX, read_lines
 
 _INTERPRETED: Final = {"'": "", '"': "$\\`", "": "$\\`'\""}
 """For each way to quote a value, the characters that some programs interpret in it."""
+_OTHER_ASSIGNMENT: Final = re.compile(rf"\s*(export\s+)?(?!{ENVIRONMENT_PREFIX})\w+\s*=", re.IGNORECASE)
 
 
 def is_env_file(path: Path) -> bool:
@@ -31,7 +32,7 @@ def read_variables(path: Path) -> dict[str, str]:
     variables: dict[str, str] = {}
     # Line by line, so that a quote that is not closed cannot swallow the next setting.
     for number, line in enumerate(read_lines(path, CONFIG_FILE_BYTES_MAX), start=1):
-        if "=" in line and ENVIRONMENT_PREFIX not in line.upper():
+        if _OTHER_ASSIGNMENT.match(line):
             continue  # Another program's variable, in whatever syntax that program takes.
         # Unlike a shell, the library takes a backslash between single quotes for an escape.
         written = line.replace("\\", "\\\\") if "'" in line else line

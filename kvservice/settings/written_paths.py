@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+from pathlib import Path
 from typing import Final
 
 from kvservice.settings.written_text import BYTE_ORDER_MARK, unquoted
@@ -23,7 +24,8 @@ def path_of(written: str) -> tuple[str, str]:
     path = os.path.expanduser(unquoted(written.removeprefix(BYTE_ORDER_MARK).rstrip().lstrip(" ")))
     if path != written and os.path.lexists(written):
         return written, f"{written!r} exists under this very name, so it is used instead of {path!r}"
-    if (path.isprintable() and _PLAIN_START.match(path)) or os.path.lexists(path):
+    new_names = [each.name for each in (Path(path), *Path(path).parents) if not os.path.lexists(each)]
+    if (_PLAIN_START.match(path) and all(map(str.isprintable, new_names))) or os.path.lexists(path):
         return path, ""
     raise ValueError(
         "a new path must be printable, and begin with /, ./, ~/ or a plain name; variables are not replaced in it"

@@ -77,6 +77,15 @@ def test_path_that_is_probably_a_mistake_is_used_only_if_it_exists(home: Path, w
     assert load_config({}, {"REDAN_DATA_DIR": written}).config.data_dir == Path(written)
 
 
+@pytest.mark.parametrize("name", ["caf\udce9", "my\u00a0files", "\u0646\u200c\u0647"])
+def test_only_the_new_part_of_a_path_must_be_printable(home: Path, name: str) -> None:
+    path = home / name / "redan" / "data"
+    with pytest.raises(ConfigError, match="a new path must be printable"):
+        load_config({"data_dir": str(path)}, {})
+    (home / name).mkdir()
+    assert load_config({"data_dir": str(path)}, {}).config.data_dir == path
+
+
 @pytest.mark.parametrize(
     "line",
     [r'data_dir = "C:\data"', 'name\u00a0= "a"', '\u200bname = "a"', "requirepass = \u201csecret\u201d", 'name = "a'],
@@ -106,6 +115,7 @@ REDAN_REQUIREPASS='pa$$ #word' # the first line
 # A comment
 export REDAN_DATA_DIR="~/my data"
 COMPOSE_PROJECT_NAME="$USER"-test
+URL="redis://$REDAN_RESP_ADDR"/0
 REDAN_MAXMEMORY = 1kb # little
 REDAN_CLUSTER_NAME=shop#1
 REDAN_CLUSTER_SECRET= # none
@@ -130,6 +140,9 @@ def test_env_file_parses_the_same_with_any_line_ending_or_byte_order_mark(home: 
         ("\u200bREDAN_REQUIREPASS=secret", "line 1 is not NAME=value"),
         ("REDAN_REQUIREPASS= ''#secret", "line 1: the value of REDAN_REQUIREPASS has $"),
         ("REDAN_REQUIREPASS", "line 1 is not NAME=value"),
+        ("REDAN-REQUIREPASS=secret", "line 1 is not NAME=value"),
+        ("REDAN REQUIREPASS=secret", "line 1 is not NAME=value"),
+        ("--requirepass=secret", "line 1 is not NAME=value"),
         ("REDAN_REQUIREPASS=secret$1", "line 1: the value of REDAN_REQUIREPASS has $"),
         ('REDAN_REQUIREPASS="secret', "has a quote that is not closed"),
         ("\nREDAN_REQUIREPASS secret", "line 2 is not NAME=value"),
