@@ -7,10 +7,11 @@ Guarantees: invalid usage or settings cause exit code 2, with one line per error
 from __future__ import annotations
 
 import os
+import re
 import sys
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 import click
 from click.exceptions import Exit
@@ -21,9 +22,6 @@ from kvservice.cli.exit_codes import EXIT_USAGE
 from kvservice.cli.help_text import examples
 from kvservice.cli.options import option
 from kvservice.grpc.grpc_poller import keep_quiet, prefer_poller
-
-if TYPE_CHECKING:
-    pass
 
 app = Group()
 config_app = Group(
@@ -45,13 +43,25 @@ class SettingsCommand(Command):
         return [*PARAMETERS, *super().get_params(ctx)]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Refuse a flag in the place of a value, which is what `--requirepass $UNSET --name=n1` comes to."""
-        from kvservice.cli.setting_flags import FLAGS
-
-        for flag, value in pairwise([*args, "--"]):
-            if flag in FLAGS and value.startswith("--") and not ctx.resilient_parsing:
-                raise Exit(report_problems([f"{flag} needs a value; if that begins with --, write {flag}=VALUE"]))
+        """Parse the arguments, unless click would misread them."""
+        if not ctx.resilient_parsing and (problems := self._misread_words(args)):
+            raise Exit(report_problems(problems))
         return super().parse_args(ctx, args)
+
+    def _misread_words(self, args: list[str]) -> list[str]:
+        from kvservice.cli.setting_flags import FLAGS, unknown_flag
+
+        own_flags = [flag for each in self.params for flag in each.opts]
+        problems = []
+        for before, word in pairwise(["", *args, "--"]):
+            if before in FLAGS:
+                # `--requirepass $UNSET --name=n1` would take the name for a password.
+                if word.startswith("--"):
+                    problems.append(f"{before} needs a value; if that begins with --, write {before}=VALUE")
+            elif re.match("-[^-].", word) and word[:2] not in own_flags:
+                # `-shard` would count as five flags, of which -h ends the command with the exit code 0.
+                problems.append(unknown_flag(word, own_flags))
+        return problems
 
 
 @app.command(

@@ -103,7 +103,7 @@ def load_given(given: Mapping[str, Any], environ: Mapping[str, str], own_flags: 
     problems: list[str] = []
     for word in given["words"]:
         if word.startswith("-"):
-            problems.append(_unknown_flag(word.partition("=")[0], [*FLAGS, *own_flags]))
+            problems.append(unknown_flag(word, own_flags))
         elif file is None and not problems:
             file = word
         elif not problems:  # what follows an unknown flag is most likely its value
@@ -122,9 +122,13 @@ def load_given(given: Mapping[str, Any], environ: Mapping[str, str], own_flags: 
     return loaded
 
 
-def _unknown_flag(flag: str, known: Sequence[str]) -> str:
+def unknown_flag(word: str, own_flags: Sequence[str]) -> str:
+    """Return the error for a word that looks like a flag but was not taken as one. It shows no value."""
     from kvservice.cli.redis_server_flags import redis_server_advice  # imported late, because only this error needs it
 
+    flag, known = word.partition("=")[0], [*FLAGS, *own_flags]
+    if flag in known:
+        return f"{flag}: a flag cannot follow --"
     advice = redis_server_advice(flag)
     return f"{flag}: no such setting; {advice}" if advice else unknown_name(flag, flag, known)
 

@@ -135,6 +135,24 @@ def test_every_flag_of_redis_server_is_accepted_or_answered_with_a_hint() -> Non
     assert {*re.findall(r"--[a-z-]+", " ".join(advice.values()))} <= {*known}
 
 
+@pytest.mark.parametrize("command", ["serve", "config print"])
+@pytest.mark.parametrize(
+    ("flags", "error"),
+    [
+        ("-shard 1", "-shard: no such setting; did you mean --shard?"),
+        ("-timeout=secret", "-timeout: no such setting; did you mean --timeout?"),
+        ("-- --requirepass=secret", "--requirepass: a flag cannot follow --"),
+    ],
+)
+def test_misplaced_dashes_before_a_setting_are_refused(command: str, flags: str, error: str, capsys: Capture) -> None:
+    assert refusal(capsys, *command.split(), *flags.split()) == f"redan: {error}"
+
+
+def test_value_of_a_setting_may_begin_with_a_dash(capsys: Capture) -> None:
+    shown = printed(capsys, "config", "print", "-ojson", "--cluster-name", "-shop", "--list-max-listpack-size", "-3")
+    assert json.loads(shown).items() >= {"cluster_name": "-shop", "list_max_listpack_size": -3}.items()
+
+
 @pytest.mark.slow
 def test_every_flag_of_redis_cli_is_accepted_or_answered_with_a_hint(capsys: Capture) -> None:
     usage = subprocess.run(["redis-cli", "--help"], capture_output=True, text=True, check=True)
