@@ -27,10 +27,7 @@ The tables show each setting's name in a TOML file. The flag and the environment
 - A secret can be read from a file instead. Add `_file` to its name, as in `--requirepass-file`.
 - The last column gives the name under which `CONFIG SET` [changes the setting](node.md#what-config-set-changes)
   while the nodes run. If it is empty, a change needs a restart.
-
-`notify-keyspace-events`, `search-default-dialect`, `search-default-scorer` and the size limits of compact encodings,
-such as `hash-max-listpack-entries`, are not listed here. They are
-[cluster-wide settings](node.md#cluster-wide-settings) that only `CONFIG SET` changes.
+- Some settings are [the same on all nodes](node.md#cluster-wide-settings).
 """
 TABLE_HEAD: Final = "| setting | default | description | `CONFIG SET` |\n|---|---|---|---|\n"
 

@@ -150,11 +150,6 @@ def change_redis_settings(config: Config, pairs: Sequence[tuple[str, str]]) -> f
     return frozenset(field for field, old in before.items() if getattr(config, field) != old)
 
 
-def without_unit(name: str, value: str) -> str:
-    """Return an accepted value of CONFIG SET as a node of any release takes it: a duration as a plain number."""
-    return in_unit(value, SETTINGS[REDIS_SETTINGS[name].field].unit) if name in REDIS_SETTINGS else value
-
-
 def is_same(value: str, present: str) -> bool:
     """Return whether a value equals the current one, ignoring the case of keywords and the unit of sizes."""
     if present.isdigit():
@@ -179,7 +174,8 @@ def _read_output_limits(text: str, present: str) -> dict[str, object]:
         if client_class not in ("normal", "slave", "replica", "pubsub"):
             raise _refusal(_OUTPUT_LIMITS, "Invalid client class specified in buffer limit configuration.")
         try:
-            hard, soft, seconds = parse_size(limits[0]), parse_size(limits[1]), parse_integer(limits[2])
+            hard, soft = parse_size(limits[0]), parse_size(limits[1])
+            seconds = parse_integer(in_unit(limits[2], "seconds"))
         except ValueError as error:
             raise _refusal(
                 _OUTPUT_LIMITS, "Error in hard, soft or soft_seconds setting in buffer limit configuration."

@@ -36,14 +36,14 @@ from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
 from kvservice.search.defaults import DEFAULT_SCORER, SEARCH_DEFAULTS, default_scorer, parse_default
 from kvservice.security.client_tls import ClientTls
-from kvservice.settings.config import Config
+from kvservice.settings.config import SETTINGS, Config
+from kvservice.settings.durations import in_unit
 from kvservice.settings.redis_names import (
     REDIS_SETTINGS,
     ConfigSetError,
     change_redis_settings,
     is_same,
     redis_settings,
-    without_unit,
 )
 from kvservice.settings.values import format_switch, parse_size
 from replication.feature_level import LEVEL_8
@@ -147,11 +147,7 @@ class _Wanted:
                 self.of_cluster[name] = stored_value(name, tried)
         self._tls = _load_tls(node, tried, [name for name, _value in settings if name in TLS_FILES])
         self._of_node = [(name, value) for name, value in settings if name not in self.of_cluster]
-        self.for_peers = [
-            (name, without_unit(name, value))
-            for name, value in pairs
-            if name in SENT_TO_PEERS and name not in self.of_cluster
-        ]
+        self.for_peers = [pair for pair in pairs if pair[0] in SENT_TO_PEERS and pair[0] not in self.of_cluster]
 
     def _takes_password(self, password: str) -> bool:
         """Note a new password for the cluster; return whether it is new. Raise NewerVersionNeeded."""
@@ -226,6 +222,7 @@ def _read_threshold(name: str, value: str) -> str:
         return value
     least = -(2**31) if name == "list-max-listpack-size" else 0
     try:
+        value = in_unit(value, SETTINGS[name.replace("-", "_")].unit)
         number = parse_size(value.removeprefix("-")) * (-1 if value.startswith("-") else 1)
     except ValueError as error:
         raise _refusal(name, "argument couldn't be parsed into an integer") from error

@@ -11,7 +11,7 @@ from kvservice.cli.serve import given_in
 from kvservice.cli.setting_flags import load_given
 from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.durations import UNIT_SECONDS
-from kvservice.settings.redis_names import REDIS_SETTINGS, ConfigSetError, change_redis_settings, without_unit
+from kvservice.settings.redis_names import REDIS_SETTINGS, ConfigSetError, change_redis_settings
 from kvservice.settings.rows import Setting
 from kvservice.settings.sources import ConfigError, Loaded
 
@@ -114,8 +114,3 @@ def test_every_duration_takes_a_unit() -> None:
         load_arguments([], {"REDAN_TIMEOUT": "1500ms"})
     with pytest.raises(ConfigError, match="--timeout: 'soon' is not a duration"):
         load_arguments(["--timeout", "soon"], {})
-
-
-def test_duration_is_passed_to_other_nodes_as_a_plain_number() -> None:
-    pairs = [("timeout", "5m"), ("timeout", "7"), ("maxmemory", "5m"), ("latency-tracking-info-percentiles", "50")]
-    assert [without_unit(*pair) for pair in pairs] == ["300", "7", "5m", "50"]

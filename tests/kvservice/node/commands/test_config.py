@@ -206,6 +206,15 @@ def test_config_set_replicates_cluster_wide_settings_in_one_log_entry() -> None:
     assert list(told.values()) == [b"2097152", b"1024", b"1024"]
 
 
+def test_config_set_takes_a_unit_for_every_duration() -> None:
+    caller = Caller()
+    assert caller.text("CONFIG SET stream-idmp-duration 2m") == "OK"
+    assert caller.answer([b"CONFIG", b"SET", b"client-output-buffer-limit", b"pubsub 1mb 1kb 2m"]) == OK
+    assert caller.map("CONFIG GET stream-idmp-duration") == {b"stream-idmp-duration": b"120"}
+    assert caller.node.config.pubsub_buffer_seconds == 120
+    assert caller.text("CONFIG SET stream-idmp-duration 1kb").startswith("-ERR CONFIG SET failed")
+
+
 def test_config_set_to_empty_value_restores_the_value_that_node_was_started_with() -> None:
     caller = Caller(FakeThisNode(Config(maxmemory=5_000_000, maxmemory_samples=9)))
     assert caller.text("CONFIG SET maxmemory 1mb maxmemory-samples 3 set-max-intset-entries 7") == "OK"
