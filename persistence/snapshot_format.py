@@ -28,7 +28,7 @@ hold data of feature level 2, and so on, so that an older program refuses the fi
 """
 FORMAT_VERSION_OLDEST = 1
 FORMAT_VERSION_LEVEL_1 = 2
-"""Written as long as the cluster has members of feature level 1 (replication/feature_level)."""
+"""Written as long as the state is of feature level 1 (replication/feature_level)."""
 MAGIC = b"REDANSNP"
 CHUNK_BYTES_MAX = 1 << 30
 """No chunk is longer, raw or stored: twice the largest value that can be configured. A reader allocates by this."""

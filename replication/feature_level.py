@@ -33,11 +33,6 @@ OLDEST_SERVING_LEVEL: Final = 7
 """No data command is served, and no peer is accepted, below this level. The previous release must support it."""
 NEWEST_LEVEL: Final = 8
 """What this version can read."""
-LEVEL_3: Final = 3
-LEVEL_4: Final = 4
-LEVEL_5: Final = 5
-LEVEL_6: Final = 6
-LEVEL_7: Final = 7
 LEVEL_8: Final = 8
 """An entry is applied with the corrections of a level only if the log had reached that level before it."""
 

@@ -19,8 +19,7 @@ The voters of a later leader include either the holder, whose lease has ended wi
 reports the promise. So every entry that any leader commits is in the holder's log.
 
 Guarantees: that holds unless another node's clock runs a seventh faster than the holder's. Leases only delay commits,
-so no clock can endanger a write. Grants and recalls go only to peers that have asked for a lease, so an older version
-never gets one.
+so no clock can endanger a write. Grants and recalls go only to peers that have asked for a lease.
 Leaves to the caller: dropping lease messages of other terms, a clock that keeps running while the process is stopped,
 and writing the note before a node starts in quarantine, because it has lost any earlier note.
 Reference: Raft thesis, section 6.4.1.

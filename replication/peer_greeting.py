@@ -36,7 +36,7 @@ class Generations(NamedTuple):
     """What a greeting says about the data directories of its two nodes (kvservice/cluster/generations)."""
 
     own: int = 0
-    """0 from an earlier version."""
+    """0 from a node of 0.6.0."""
     skipped: tuple[tuple[int, int], ...] = ()
     """The sender's directory has had no generation between the two numbers of a pair."""
     of_receiver: int = 0

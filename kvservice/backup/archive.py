@@ -34,8 +34,10 @@ from kvservice.backup.store import Store
 from kvservice.commands.internal.feature_level import raising
 from persistence.snapshot_format import FORMAT_VERSION_LEVEL_1, HEADER
 from replication.core.messages import Entry
-from replication.feature_level import LEVEL_4, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 
+LAYOUT_LEVEL: Final = 4
+"""The feature level of the first release that reads this layout of a target."""
 FORMAT: Final = 1
 PART_BYTES: Final = 8 << 20
 """The AWS CLI's part size. It bounds memory use, and how much a killed run has to upload again."""
@@ -70,8 +72,8 @@ class Archive:
         """As of the last ``load``, with what this process has written since."""
         self._folders: dict[str, dict[str, int]] = {}
         """The sizes of the files of each snapshot, by folder and name."""
-        self._level = LEVEL_4
-        """The highest feature level of the files that were seen. The layout itself is that of level 4."""
+        self._level = LAYOUT_LEVEL
+        """The highest feature level of the files that were seen, and of the layout."""
 
     # -- listing ------------------------------------------------------------------------------------------------------
 

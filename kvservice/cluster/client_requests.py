@@ -1,7 +1,7 @@
 """Carries CLIENT commands and CONFIG SET to this shard's other members, and runs theirs (node/commands/other_nodes).
 
-Guarantees: a member that is down, or too old to know the request, is left out. One that does not answer delays the
-replies by MEMBER_SECONDS. Only the commands that a node passes on run for a peer, and only on this node.
+Guarantees: a member that is down is left out. One that does not answer delays the replies by MEMBER_SECONDS. Only the
+commands that a node passes on run for a peer, and only on this node.
 Leaves to the caller: checking the permissions of the user. The peer port has checked who the peer is.
 """
 

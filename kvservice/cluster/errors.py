@@ -6,7 +6,7 @@ Tree::
     ├── UnknownMember        no member has this name
     ├── ChangeRefused        the change is not valid for the current configuration
     ├── NotCaughtUp          a learner is too far behind to be promoted
-    ├── RepairRefused        a member that a repair or a comparison needs does not answer, or is too old
+    ├── RepairRefused        a member that a repair or a comparison needs does not answer
     └── QuorumAtRisk         after the removal no majority would answer
     NotAppliedError
     ├── NotTheLeader         only the leader can do this; ``metadata`` has its name and address

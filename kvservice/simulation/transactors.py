@@ -61,7 +61,7 @@ class Transactor(Client):
         """Record a reply; return False if the client should try another node."""
         if asked is None:
             if isinstance(reply, ErrorReply):
-                # WATCH may have been refused, as it is while a member runs too old a version.
+                # WATCH may have been refused.
                 self._watched = None
             elif self._watched is not None and not isinstance(reply, Status):
                 self._seen.append(answer_of(self._watched.workload.whole, reply))

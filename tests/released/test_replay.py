@@ -16,7 +16,7 @@ import pytest
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp3
 from kvservice.state_machine.machine import Machine
-from replication.feature_level import LEVEL_4, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.sizes import nightly
 from tests.kvservice.commands.newer_calls import NEWER
 from tests.kvservice.commands.strategies import ARGUMENTS, POOL_SIZE, stores_for, whole_pool_of
@@ -61,7 +61,7 @@ for index, call in enumerate(log, 1):
 @pytest.mark.slow
 def test_random_log_gives_same_data_checksum_as_in_earlier_release_after_every_entry(level):
     machine = Machine(TABLE, 16, Random)
-    entries, log, digests = (EntriesOfLevel4 if level >= LEVEL_4 else Entries)(machine, level), [], []
+    entries, log, digests = (EntriesOfLevel4 if level >= 4 else Entries)(machine, level), [], []
     commands = [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % level]]
     for index in range(1, ENTRIES):
         log.append((index, START_MS + 100 * index, encode_commands(commands)))

@@ -11,7 +11,7 @@ from kvservice.simulation.retriers import RULE, Retrier
 from kvservice.simulation.sharded_world import ShardedWorld
 from kvservice.simulation.world import World
 from kvservice.state_machine.tables.retries import RetryTable
-from replication.feature_level import LEVEL_7, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_SERVING_LEVEL
 from tests.harness.sizes import first_in_ci
 from tests.simulation.runs import run_until
 
@@ -26,7 +26,7 @@ def has_met_every_result(world):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first_level", first_in_ci([NEWEST_LEVEL, LEVEL_7]))
+@pytest.mark.parametrize("first_level", first_in_ci([NEWEST_LEVEL, OLDEST_SERVING_LEVEL]))
 def test_retries_are_applied_once_under_faults_while_the_request_ids_overflow(first_level):
     with closing(World(1, RETRYING._replace(first_level=first_level, fault_seconds=30))) as world:
         run_until(world, 5, lambda: has_met_every_result(world))

@@ -14,7 +14,7 @@ from kvservice.simulation.report import simulate
 from kvservice.simulation.shard_clients import Repeater
 from kvservice.simulation.shard_workloads import LOSSLESS_FAULTS, TAKER_FAULTS
 from kvservice.simulation.sharded_world import SHARD_FAULTS, ShardedWorld
-from replication.feature_level import LEVEL_7, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_SERVING_LEVEL
 from tests.harness.sizes import first_in_ci
 from tests.simulation.planted_in_shards import MISTAKES, MOVING, differently_encoded
 
@@ -92,7 +92,13 @@ def test_job_queue_on_stream_and_compare_and_set_lock_stay_correct_while_slots_m
 
 @pytest.mark.slow
 def test_scripts_and_key_listings_survive_slot_moves_upgrade_and_shard_replacement():
-    changes = {"keyless_clients": 1, "first_level": LEVEL_7, "adopts": True, "evicts": True, "fronts": True}
+    changes = {
+        "keyless_clients": 1,
+        "first_level": OLDEST_SERVING_LEVEL,
+        "adopts": True,
+        "evicts": True,
+        "fronts": True,
+    }
     world = ShardedWorld(2, THREE._replace(faults=FAILING, fault_mean_us=2_000_000, **changes))
     [client] = [client for client in world.clients if isinstance(client, KeylessClient)]
     with closing(world):

@@ -7,8 +7,8 @@ nodes may have different settings.
 REDAN.IMPORT.REPLAY and its variant .GROWING have the arguments of a REDAN.EXEC, and take its place once the cluster is
 prepared for shards. Each command inside must be within one owned slot, but they need not all be in the same.
 
-REPLAY, RELEASE and the flag HOLD (commands/internal/held_deadlines) serve old logs, earlier versions of `redan import`,
-and clusters below feature level 5. From that level on, commands/internal/import_record takes their place.
+REPLAY runs the commands of an import that has no record (commands/internal/import_record). RELEASE and the flag HOLD
+serve the expiry times that an old import has held (commands/internal/held_deadlines).
 
 Guarantees: a key is stored, counted as expired, or refused with a reason. Only the flag REPLACE overwrites a key.
 Leaves to the caller: sending the pieces of a key in order, each once.

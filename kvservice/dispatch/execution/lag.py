@@ -89,7 +89,7 @@ class LagReport(Struct, frozen=True, omit_defaults=True):
 
 NO_LAG: Final = LagReport()
 UNKNOWN_LAG: Final = LagReport(NOT_READY_MS - BEHIND_MS)
-"""A member of an earlier version is preferred only to a node that is not ready."""
+"""A member without a recent report is preferred only to a node that is not ready."""
 
 
 class NodesWithIndexes(IntEnum):

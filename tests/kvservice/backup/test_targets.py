@@ -12,11 +12,12 @@ import pytest
 from msgspec.structs import replace
 
 from kvservice.backup import archive
+from kvservice.backup.archive import LAYOUT_LEVEL
 from kvservice.backup.store import DirectoryStore
 from kvservice.commands.internal.feature_level import raising
 from kvservice.protocol.encoding import encode_command
 from replication.core.messages import Entry, EntryKind
-from replication.feature_level import LEVEL_4, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.backups import back_up, listed, redan, redan_running, restored
 from tests.harness.process import NodeProcess
 from tests.harness.waiting import until
@@ -259,4 +260,4 @@ async def test_backup_requires_newest_release_only_once_it_contains_upgrade_of_c
         await written.load()
         await written.write_log([Entry(1, index, EntryKind.COMMANDS, 1, encode_command(command))])
         levels.append(archive.decode_checked(await written.store.get(archive.HEAD))["feature_level"])
-    assert levels == [LEVEL_4, NEWEST_LEVEL, NEWEST_LEVEL]
+    assert levels == [LAYOUT_LEVEL, NEWEST_LEVEL, NEWEST_LEVEL]

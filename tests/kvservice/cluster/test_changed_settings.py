@@ -21,7 +21,7 @@ from persistence.data_dir import DataDir
 from persistence.disk import RealDisk
 from replication.core.membership import Configuration
 from replication.errors import NotLeading
-from replication.feature_level import LEVEL_7, LEVEL_8
+from replication.feature_level import LEVEL_8, OLDEST_SERVING_LEVEL
 from tests.kvservice.fake_node import FakeNode
 
 OLD = {"maxmemory-policy": "allkeys-lru"}
@@ -37,7 +37,9 @@ def record_of(directory: DataDir, node: FakeNode) -> SettingsRecord:
     return SettingsRecord(directory, given_values(node.config))
 
 
-def starting(directory: DataDir, stored: dict[str, str], *, founds=True, level=LEVEL_7, **settings) -> FakeNode:
+def starting(
+    directory: DataDir, stored: dict[str, str], *, founds=True, level=OLDEST_SERVING_LEVEL, **settings
+) -> FakeNode:
     """Return a node that has just begun to serve in a cluster with the ``stored`` values."""
     node = FakeNode(**settings)
     node.machine.reported_level = level

@@ -12,9 +12,9 @@ from kvservice.keyspace.value_types import content_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import ErrorReply
+from kvservice.state_machine.behaviour_levels import SORT_SKIPS_DESTINATION
 from kvservice.state_machine.released_keys import keys_at_level_2
 from kvservice.state_machine.slot_check import OF_ALL_KEYS, slot_of_command
-from replication.feature_level import LEVEL_3
 from tests.harness.inprocess import InProcess
 from tests.harness.sizes import sized
 from tests.kvservice.commands.declared_keys import (
@@ -132,6 +132,6 @@ def test_sort_finds_its_key_arguments_as_older_release_did_in_cluster_with_older
     call = b"SORT {by}l STORE by STORE far".split()
     spec = TABLE.spec_for(call)
     assert (spec.keys_of(call), keys_at_level_2(spec.keys_of, call)) == ([b"{by}l", b"far"], [b"{by}l", b"by"])
-    assert slot_of_command(spec, call, LEVEL_3) == slot_of_command(spec, call[:2])
+    assert slot_of_command(spec, call, SORT_SKIPS_DESTINATION - 1) == slot_of_command(spec, call[:2])
     with pytest.raises(CrossSlot):
         slot_of_command(spec, call)

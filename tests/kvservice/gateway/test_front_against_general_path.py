@@ -16,7 +16,7 @@ from kvservice.state_machine.spec_table import encode_reply
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.errors import OutcomeUnknown
-from replication.feature_level import LEVEL_7, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_SERVING_LEVEL
 from tests.harness.sizes import sized
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
@@ -123,7 +123,9 @@ def counted(node):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "level"), [*[(seed, NEWEST_LEVEL) for seed in range(sized(2, 5))], (5, LEVEL_7)])
+@pytest.mark.parametrize(
+    ("seed", "level"), [*[(seed, NEWEST_LEVEL) for seed in range(sized(2, 5))], (5, OLDEST_SERVING_LEVEL)]
+)
 def test_front_and_general_path_give_same_log_and_replies_for_random_traffic(make_node, seed, level):
     front, python = make_node(has_front=True, level=level), make_node(has_front=False, level=level)
     for step, (ours, expected) in enumerate(zip(run_story(front, seed), run_story(python, seed), strict=True)):

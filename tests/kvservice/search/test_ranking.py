@@ -15,7 +15,7 @@ from kvservice.search import filters, ranking
 from kvservice.search.content import unpack
 from kvservice.search.defaults import DIALECTS
 from kvservice.state_machine.tables.registry import FeatureLevel
-from replication.feature_level import LEVEL_7
+from replication.feature_level import OLDEST_SERVING_LEVEL
 from tests.harness.sizes import sized
 from tests.kvservice.search.indexed_node import IndexedNode
 from tests.kvservice.search.test_index_users import FORMS
@@ -142,7 +142,7 @@ def test_query_with_words_is_ranked_unless_it_has_sortby(query):
 
 
 def test_below_level_8_a_query_is_ranked_only_on_request_as_by_the_members_that_are_not_upgraded():
-    node = with_older_member(*TEXTS, level=LEVEL_7)
+    node = with_older_member(*TEXTS, level=OLDEST_SERVING_LEVEL)
     assert [keys_found(node, query) for query in ("oar", *ASKING)] == [BY_KEY, *[BY_SCORE] * len(ASKING)]
     assert node.say("CONFIG GET search-default-scorer") == {b"search-default-scorer": b""}
     assert node.say("CONFIG SET search-default-scorer bm25std") == "OK"

@@ -20,13 +20,13 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_codec import encode_replies
+from kvservice.state_machine.behaviour_levels import POPS_ARE_KEPT_UNTIL_CONFIRMED
 from kvservice.state_machine.draft import Draft
 from kvservice.state_machine.tables.blocked_clients import KEPT, OFFERED
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.users import UserTable
 from kvservice.state_machine.tables.versions import VersionTable
-from replication.feature_level import LEVEL_5, LEVEL_6
 from tests.kvservice.commands.strategies import EVERY_COMMAND, EVERY_STORE, stores, whole_pool_of
 
 LOGGED = {
@@ -310,10 +310,10 @@ class EntriesOfLevel4(Entries):
     """Also the commands that need feature level 4 or later. ``Entries`` has only those of level 3."""
 
     def _suffix_of_wait(self):
-        return self.pick([b"", b"", OFFERED, *[KEPT] * (self.machine.level >= LEVEL_6)])
+        return self.pick([b"", b"", OFFERED, *[KEPT] * (self.machine.level >= POPS_ARE_KEPT_UNTIL_CONFIRMED)])
 
     def _owner(self):
-        return self.pick([[], [b"ann"], [b"bob"]]) if self.machine.level >= LEVEL_5 else []
+        return self.pick([[], [b"ann"], [b"bob"]]) if self.machine.level >= 5 else []
 
     def _offered(self):
         return self._recent([name for name in self._waits if name.endswith(OFFERED)] or [OFFERED])

@@ -8,9 +8,10 @@ import pytest
 
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
+from kvservice.state_machine.behaviour_levels import BLOCKED_CLIENTS_HAVE_ONE_ORDER
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.registry import TABLE_FORMATS, FeatureLevel
-from replication.feature_level import LEVEL_3, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.harness.sizes import sized
 from tests.kvservice.commands.general_paths import bypass_replayer
 from tests.kvservice.state_machine.log_entries import Entries, words
@@ -40,7 +41,7 @@ def replayed(observed, stamp_ms, commands):
 
 
 def compare(called, compiled, stamp_ms, commands):
-    if called.machine.level < LEVEL_3:
+    if called.machine.level < BLOCKED_CLIENTS_HAVE_ONE_ORDER:
         # Older entries replay as released, which is not always as their commands run one by one.
         bypass_replayer(called.machine)
         expected = replayed(called, stamp_ms, commands)

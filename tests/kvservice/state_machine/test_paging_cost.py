@@ -15,10 +15,11 @@ from kvservice.commands.internal.held_deadlines import HOLD_MS, held_field
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine import debug_digest, parcels
+from kvservice.state_machine.behaviour_levels import HELD_EXPIRY_IS_RELEASED_BY_SLOT
 from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, SnapshotSlot
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.structures import COLLECTIONS, List, paging, streams
-from replication.feature_level import LEVEL_4, NEWEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.inprocess import START_MS, InProcess
 from tests.harness.work import steps_of
 
@@ -137,7 +138,7 @@ def test_listing_one_page_of_leases_does_not_copy_all_leases() -> None:
         tracemalloc.stop()
 
 
-@pytest.mark.parametrize(("level", "passes"), [(LEVEL_4, 6), (NEWEST_LEVEL, 1)])
+@pytest.mark.parametrize(("level", "passes"), [(HELD_EXPIRY_IS_RELEASED_BY_SLOT - 1, 6), (NEWEST_LEVEL, 1)])
 def test_ttls_paused_during_import_are_reactivated_in_one_pass_per_slot_on_upgraded_cluster(
     level: int, passes: int, monkeypatch
 ) -> None:

@@ -121,7 +121,7 @@ class RaftServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Inspect(self, request, context):
-        """Asks a member for something that only it knows, for the console. An earlier version answers UNIMPLEMENTED.
+        """Asks a member for something that only it knows, for the console. An unknown topic is UNIMPLEMENTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -13,7 +13,7 @@ from kvservice.settings.config import GB, MB, EvictionPolicy
 from kvservice.state_machine.tables.registry import FeatureLevel, StateTables
 from kvservice.state_machine.tables.voter_memory import VoterMemoryTable
 from replication.core.membership import Configuration
-from replication.feature_level import LEVEL_7, LEVEL_8
+from replication.feature_level import LEVEL_8, OLDEST_SERVING_LEVEL
 from tests.kvservice.fake_node import FakeNode, texts
 
 TINY = 112 * MB
@@ -94,7 +94,7 @@ def test_writes_are_checked_once_the_room_is_no_longer_ample() -> None:
     assert node.replica.status.maxmemory == GB + 2 * MB
 
 
-@pytest.mark.parametrize("level", [LEVEL_7, LEVEL_8])
+@pytest.mark.parametrize("level", [OLDEST_SERVING_LEVEL, LEVEL_8])
 def test_smallest_voter_limits_a_larger_leader_and_is_logged_only_from_level_8(level: int) -> None:
     node = member({"n2": 2 * GB, "n3": TINY}, level)
     assert OOM in fill(node)

@@ -11,7 +11,7 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables import request_ids, retries
 from kvservice.state_machine.tables.retries import as_retry
-from replication.feature_level import LEVEL_7, LEVEL_8
+from replication.feature_level import LEVEL_8, OLDEST_SERVING_LEVEL
 from tests.kvservice.shards.test_mover import SLOT, Shards
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 from tests.kvservice.state_machine.test_time_ahead import YEAR_MS, Log
@@ -93,7 +93,7 @@ def test_retries_run_again_soon_after_the_time_is_set_back():
 
 @pytest.mark.parametrize(("has_forgotten", "result"), [(False, 1), (True, EXPIRED)])
 def test_ids_that_were_forgotten_before_an_upgrade_count(has_forgotten, result):
-    log = log_at(LEVEL_7)
+    log = log_at(OLDEST_SERVING_LEVEL)
     increment(log, b"a")
     if has_forgotten:
         overflow(log)
@@ -102,13 +102,13 @@ def test_ids_that_were_forgotten_before_an_upgrade_count(has_forgotten, result):
 
 
 def test_long_replies_displace_ids_in_the_entries_of_earlier_levels():
-    log = log_at(LEVEL_7)
+    log = log_at(OLDEST_SERVING_LEVEL)
     increment(log, b"a")
     log.say(*(line for name in "bc" for line in (f"SET k {'x' * 1250}", f"REDAN.ONCE {name} GETDEL k")))
     assert increment(log, b"a") == 2
 
 
-@pytest.mark.parametrize(("source_level", "target_ahead_ms"), [(LEVEL_7, 0), (LEVEL_8, 0), (LEVEL_8, 900)])
+@pytest.mark.parametrize(("source_level", "target_ahead_ms"), [(OLDEST_SERVING_LEVEL, 0), (LEVEL_8, 0), (LEVEL_8, 900)])
 def test_id_that_a_shard_has_forgotten_stays_forgotten_when_its_slot_moves(source_level, target_ahead_ms):
     shards = Shards(is_prepared=False)
     source, target = shards
