@@ -86,6 +86,41 @@ def test_member_that_is_too_old_is_refused_in_both_logs_and_can_follow_once_it_i
 
 @pytest.mark.nightly
 @pytest.mark.timeout(300)
+def test_rolling_upgrade_from_a_release_that_is_too_old_can_be_taken_back_or_finished(tmp_path: Path) -> None:
+    cluster = ClusterProcesses(tmp_path, 3, "--read-mode", "stale")
+    first, second, third = cluster.nodes.values()
+    for node in (first, second, third):
+        released_program(TOO_OLD).is_run_by(node)
+    keys = ["before", "beside one new node", "after the rollback", "beside one new node again", "beside one old node"]
+    with cluster:
+        store(second.client(), keys[0], "value")
+        relaunch(first, TODAY)
+        cluster.until(lambda: first.has_said("feature_level_awaited"), "the end of the ordinary wait")
+        check_is_loading(first)
+        store(second.client(), keys[1], "value")
+        relaunch(first, released_program(TOO_OLD))
+        first.wait_until_ready()
+        store(first.client(), keys[2], "value")
+        assert [level_of(node) for node in (first, second, third)] == [LEVELS[TOO_OLD]] * 3
+
+        relaunch(first, TODAY)
+        # The first node lacks this write when it forms a majority with the second.
+        store(second.client(), keys[3], "value")
+        relaunch(second, TODAY)
+        for node in (first, second):
+            node.wait_until_ready()
+        store(first.client(), keys[4], "value")
+        assert level_of(first) == OLDEST_SERVING_LEVEL
+        cluster.until(lambda: has_logged(third, "runs a version that is too old"), "the refusal")
+        relaunch(third, TODAY)
+        cluster.until_settled()
+        cluster.until_all_applied()
+        for node in (first, second, third):
+            assert (node.client().mget(keys), level_of(node)) == ([b"value"] * len(keys), NEWEST_LEVEL)
+
+
+@pytest.mark.nightly
+@pytest.mark.timeout(300)
 def test_upgraded_node_waits_beside_a_held_member_and_under_a_leader_that_misses_one(tmp_path: Path) -> None:
     with held_cluster(tmp_path, 3) as cluster:
         new, leader, dead = cluster.nodes.values()
