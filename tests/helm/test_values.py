@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from helm.redan import generate
-from kvservice.settings.config import SETTINGS
+from kvservice.settings.config import REMOVED_SETTINGS, SETTINGS
 from kvservice.settings.sources import load_config
 from tests.helm.charts import (
     CHART,
@@ -114,9 +114,9 @@ def test_helm_schema_accepts_every_setting_and_choice_of_latest_release(tmp_path
         json.loads((chart / "values.schema.json").read_text())["properties"]["settings"]["properties"]
         for chart in (released_chart(tmp_path), CHART)
     )
-    assert released.keys() - today.keys() == set()
+    assert released.keys() - today.keys() <= REMOVED_SETTINGS.keys()
     lost = {
-        (name, choice) for name in released for choice in released[name].get("enum", ())
+        (name, choice) for name in released.keys() & today.keys() for choice in released[name].get("enum", ())
         if choice not in today[name]["enum"]
     }  # fmt: skip
     assert lost == set()
