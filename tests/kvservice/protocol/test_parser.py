@@ -94,7 +94,7 @@ def test_long_command_is_parsed_in_one_step_only_if_complete_alone_and_within_li
     command = [b"SET", b"k", b"*3\r\n" * 10_000]
     chunk = encode_command(command)
     result = Parser(Limits()).read_long_command(chunk)
-    assert result == (None if parser_module.compiled is None else parser_module.Parsed([command], chunk))
+    assert result == parser_module.Parsed([command], chunk)
     for other in (chunk[:-1], chunk + GET, chunk[:-2] + b"xx"):
         assert Parser(Limits()).read_long_command(other) is None
     for limits in (Limits(bulk_bytes_max=30_000), Limits(query_buffer_bytes_max=30_000)):
