@@ -34,8 +34,12 @@ def test_most_reads_are_local_at_every_simulated_node_that_has_readers(seed: int
 
 def test_read_leases_hold_on_five_simulated_nodes_that_pause_lose_disks_and_change_members() -> None:
     faults = ("members", "pause", "wipe", "transfer")
-    report = simulate(0, 1.0, CALM._replace(nodes=5, faults=faults, fault_mean_us=700_000, scripters=1))
-    assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
+    # Which faults a seed draws changes with the product, so seeds run until one has had them all.
+    for seed in range(5):
+        report = simulate(seed, 1.0, CALM._replace(nodes=5, faults=faults, fault_mean_us=700_000, scripters=1))
+        assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
+        if report.faults.keys() == set(faults):
+            break
     assert report.faults.keys() == set(faults)
     assert report.recalls > 0
     assert f"local reads {report.local_reads / (report.local_reads + report.fallback_reads):.0%} of " in report.line()
