@@ -193,7 +193,7 @@ EXPECTED: Final = {
     "ignores quarantine": Expected("match", WORN),
     "does not match logs": Expected("state machine safety", LONG_TAILS),
     "truncates on any append": Expected("durable acknowledgment", RESTLESS, seed=8),
-    "keeps a stale tail": Expected("match", RESTLESS, seed=33),
+    "keeps a stale tail": Expected("match", RESTLESS, seed=111),
     "commits what the leader did not send": Expected("state machine safety", RESTLESS, seed=13),
     "heartbeats commit what is not matched": Expected("state machine safety", RESTLESS, seed=17),
     "remembers the match of another term": Expected(
