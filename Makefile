@@ -356,7 +356,7 @@ nightly-shard-simulations: install
 	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"
 	$(BIN)/redan simulate --seed $(SEED) --runs $(SHARD_RUNS) --hours $(HOURS) --shards 3
 nightly-planted-bugs: install
-	$(BIN)/python -m tests.simulation.planted_bugs
+	TEST_UNCOMPILED=1 $(BIN)/python -m tests.simulation.planted_bugs
 nightly-checkers: checker-tools
 	$(BIN)/python -m tests.checkers --minutes $(MINUTES)
 	$(BIN)/python -m tests.checkers --minutes 20 --read-mode follower-lease

@@ -37,8 +37,8 @@ settings.load_profile("same-examples")
 
 def pytest_sessionstart() -> None:
     """Refuse to test stale compiled modules, which would hide an edit even of a .py file."""
-    uncompiled = tuple(name.replace(".", "/") for name in os.environ.get("TEST_UNCOMPILED", "").split(",") if name)
-    changed = [name for name in changed_since(INSTALLED) if not (name.startswith(uncompiled) and name.endswith(".py"))]
+    from_source = (".py",) if os.environ.get("TEST_UNCOMPILED") else ()
+    changed = [name for name in changed_since(INSTALLED) if not name.endswith(from_source)]
     if changed:
         raise pytest.UsageError(f"{changed[0]} has changed since the modules were compiled; run `make install`")
 

@@ -23,6 +23,7 @@ from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
 from kvservice.keyspace.expiry_times cimport ExpiryTimes
+from kvservice.keyspace.slots cimport slot_at
 
 cdef extern from "Python.h":
     PyObject* list_item "PyList_GET_ITEM"(PyObject* items, Py_ssize_t at) noexcept nogil
@@ -49,7 +50,6 @@ cdef struct Pending:
     Py_ssize_t unindexed_max  # caches ``unindexed_keys_max``; -1 if unknown
 
 
-cdef unsigned slot_at(const char* key, Py_ssize_t size) noexcept nogil
 cdef uint32_t crc32_at(const char* key, Py_ssize_t size) noexcept nogil
 cdef bint has_prefix(tuple prefixes, const char* key, Py_ssize_t size) noexcept
 cdef bint is_of_interest(object interest, bytes key) except -1

@@ -12,13 +12,17 @@ cdef class ExpiryTimes:
     cdef uint32_t* _cells
     cdef long long* _groups  # the earliest time of each group of blocks; NULL in a table of one group
     cdef long long _earliest_ms
-    cdef uint32_t count
+    cdef readonly uint32_t count
     cdef uint32_t _end  # the entries from here to ``_capacity`` were never used
     cdef uint32_t _capacity
     cdef uint32_t _first_free  # 0 if there is none
     cdef uint32_t _mask  # the number of cells, less one
     cdef uint32_t _used_cells  # including those of deleted keys
 
+    cpdef Py_ssize_t time_of(self, key) except? -1
+    cpdef set_time(self, key, long long time_ms)
+    cpdef discard(self, key)
+    cdef void prefetch(self) noexcept
     cdef bint find(self, object key, long long* time_ms) except -1
     cdef int put(self, object key, long long time_ms, bint adopts_key) except -1
     cdef bint remove(self, object key, long long* time_ms) except -1

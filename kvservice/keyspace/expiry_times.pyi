@@ -4,6 +4,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final, TypeVar, overload
 
 NEVER_MS: Final[int]
+NO_TIME: Final[int]
 _Default = TypeVar("_Default")
 
 class ExpiryTimes:
@@ -12,6 +13,7 @@ class ExpiryTimes:
     Setting the time of a key that is there keeps the old key object. The order of the keys differs between nodes.
     """
 
+    count: Final[int]
     def __len__(self) -> int: ...
     def __contains__(self, key: object) -> bool: ...
     def __getitem__(self, key: bytes) -> int: ...
@@ -26,6 +28,15 @@ class ExpiryTimes:
     def pop(self, key: bytes, /) -> int: ...
     @overload
     def pop(self, key: bytes, default: _Default, /) -> int | _Default: ...
+    def time_of(self, key: bytes) -> int:
+        """Return the time of a key, or NO_TIME."""
+
+    def set_time(self, key: bytes, time_ms: int) -> None:
+        """Set the time of a key."""
+
+    def discard(self, key: bytes) -> None:
+        """Remove a key if it is there."""
+
     def keys(self) -> Iterator[bytes]:
         """Iterate over the keys. If the table changes meanwhile, some may be missed or repeated."""
 

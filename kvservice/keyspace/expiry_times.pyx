@@ -20,6 +20,9 @@ from cpython.ref cimport Py_INCREF, Py_XDECREF, Py_XINCREF
 from libc.limits cimport LLONG_MAX, LLONG_MIN
 from libc.string cimport memcmp, memcpy, memset
 
+cdef extern from *:
+    void _prefetch "__builtin_prefetch"(const void* place) noexcept nogil
+
 cdef enum:
     BLOCK = 64
     GROUP = 64 * BLOCK
@@ -32,6 +35,7 @@ cdef enum Part:
     ITEMS
 
 NEVER_MS = LLONG_MAX
+NO_TIME = LLONG_MIN
 cdef long long UNKNOWN = LLONG_MIN
 """An earliest time that has to be searched for again."""
 cdef object REQUIRED = object()
@@ -52,6 +56,27 @@ cdef class ExpiryTimes:
         PyMem_Free(self._groups)
 
     # -- for compiled callers
+
+    cpdef Py_ssize_t time_of(self, key) except? -1:
+        """Return the time of a key, or NO_TIME."""
+        cdef long long time_ms = LLONG_MIN
+        self.find(key, &time_ms)
+        return time_ms
+
+    cpdef set_time(self, key, long long time_ms):
+        """Set the time of a key."""
+        self.put(key, time_ms, False)
+
+    cpdef discard(self, key):
+        """Remove a key if it is there."""
+        cdef long long time_ms = 0
+        self.remove(key, &time_ms)
+
+    cdef void prefetch(self) noexcept:
+        """Load the start of the table, which in most slots is all of it, into the processor's cache."""
+        _prefetch(self._cells)
+        _prefetch(self._entries)
+        _prefetch(<char*>self._entries + 64)
 
     cdef bint find(self, object key, long long* time_ms) except -1:
         """Look a key up; return whether it is there."""

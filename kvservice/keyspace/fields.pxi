@@ -21,9 +21,10 @@ cdef class Field:
 
     def __cinit__(self, kind, name):
         descriptor = getattr(kind, name)
-        if type(descriptor) is not MemberDescriptorType or name not in kind.__slots__:
-            raise TypeError(f"{kind.__name__}.{name} is not in __slots__")
-        self.kind, self.name, self.offset = kind, name, offset_of_member(descriptor)
+        self.name = name
+        # A compiled class has no such descriptors.
+        if type(descriptor) is MemberDescriptorType:
+            self.kind, self.offset = kind, offset_of_member(descriptor)
 
     cdef inline object of(self, object owner):
         cdef PyObject** place = <PyObject**>(<char*><PyObject*>owner + self.offset)

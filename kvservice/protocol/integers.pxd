@@ -4,7 +4,7 @@ from libc.stdint cimport INT64_MAX, uint64_t
 
 
 cdef inline bint spells_integer(const char* text, Py_ssize_t size, long long* value) noexcept nogil:
-    """Return whether a text is a canonical 64-bit integer, as keyspace/values.compact decides it."""
+    """Return whether a text is a canonical 64-bit integer: no spaces, plus sign or leading zeros."""
     cdef Py_ssize_t at, first = size > 0 and text[0] == c"-"
     cdef uint64_t magnitude = 0
     if first == size or size - first > 19 or (text[first] == c"0" and size > 1):

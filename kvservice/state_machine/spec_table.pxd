@@ -4,6 +4,8 @@ from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
+from kvservice.state_machine.call_state cimport CallState
+
 cdef enum Kind:
     OTHER = -1  # some other command, or no command in its canonical encoding
     CUT = 0  # the bytes end before the command does
@@ -152,7 +154,7 @@ cdef class LoggedCommand:
 
 cdef class SpecTable:
     cdef Specs specs
-    cdef object _context
+    cdef CallState _context
     cdef object _shards, _imports
     cdef object _error_reply
     cdef list _failures

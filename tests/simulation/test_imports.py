@@ -25,6 +25,7 @@ def test_import_completes_under_simulated_faults(has_fronts: bool) -> None:
 
 
 @pytest.mark.nightly
+@pytest.mark.uncompiled
 def test_simulator_detects_key_that_expires_during_import(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Clock, "is_due", lambda clock, expiry_ms: expiry_ms <= clock.now_ms)
     with pytest.raises(RuleBroken, match=f"^{RULE}:"):

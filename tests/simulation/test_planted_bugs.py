@@ -38,6 +38,7 @@ def check_that_it_is_found(name: str) -> None:
 
 @pytest.mark.nightly
 @pytest.mark.timeout(1800)
+@pytest.mark.uncompiled
 @pytest.mark.parametrize("name", PLANTED_BUGS)
 def test_the_simulator_finds_a_planted_bug(name: str) -> None:
     check_that_it_is_found(name)
@@ -71,6 +72,7 @@ def test_planted_bug_counts_as_found_only_if_same_seed_passes_without_it() -> No
     assert unplanted
 
 
+@pytest.mark.uncompiled
 def test_every_patch_that_plants_a_bug_still_applies_to_current_code() -> None:
     for plant in (*PLANTED_BUGS.values(), *(mistake.plant for mistake in MISTAKES.values())):
         with plant():

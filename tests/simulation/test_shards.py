@@ -127,6 +127,7 @@ def test_same_seed_gives_identical_sharded_simulation():
 
 
 @pytest.mark.nightly
+@pytest.mark.uncompiled
 @pytest.mark.parametrize("name", MISTAKES)
 def test_simulator_detects_planted_sharding_bug(name):
     mistake = MISTAKES[name]

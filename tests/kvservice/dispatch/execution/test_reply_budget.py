@@ -103,11 +103,12 @@ def test_replaying_raft_log_restores_the_full_reply_stored_for_an_idempotency_ke
     assert replayed(node)[0].request_ids.answers() == node.machine.request_ids.answers()
 
 
+@pytest.mark.uncompiled
 def test_read_that_runs_out_of_memory_in_transaction_returns_oom_error(node, monkeypatch):
-    def exhausted(_value):
+    def exhausted(_ctx, _value):
         raise MemoryError
 
-    monkeypatch.setattr("kvservice.commands.base.lookup.text_of", exhausted)
+    monkeypatch.setattr("kvservice.commands.strings.strings.whole_text", exhausted)
     first, read, last = node.run(node.peer(), "MULTI", "INCR n", "GET big", "INCR n", "EXEC")[-1]
     assert (first, read.text, last) == (1, b"OOM there is not enough memory for the reply", 2)
 

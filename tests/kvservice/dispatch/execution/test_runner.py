@@ -133,6 +133,7 @@ def test_disabled_slowlog_records_nothing() -> None:
     assert node.run(peer, "SLOWLOG LEN") == [0]
 
 
+@pytest.mark.uncompiled
 def test_internal_error_in_command_affects_only_its_own_reply(monkeypatch: pytest.MonkeyPatch) -> None:
     node = FakeNode()
     seen: list[str] = []
@@ -163,6 +164,7 @@ def test_executed_reads_and_writes_mark_their_keys_as_accessed() -> None:
     assert [command[0] for command in touched] == [b"SET", b"GET", b"GET"]
 
 
+@pytest.mark.uncompiled
 @pytest.mark.parametrize(("level", "prefix"), [(NEWEST_LEVEL, "UNKNOWN"), (3, "ERR")])
 def test_write_interrupted_by_internal_error_is_not_reported_as_success(monkeypatch, level: int, prefix: str) -> None:
     node = FakeNode()

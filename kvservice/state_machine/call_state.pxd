@@ -1,0 +1,3 @@
+cdef class CallState:
+    cdef public Py_ssize_t hits, misses
+    cdef public int protocol
