@@ -32,16 +32,15 @@ from kvservice.errors import RedanError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.large_slots import LIST_BITS, LISTS, LargeSlot
 from kvservice.keyspace.paged_string import PagedString
-from kvservice.keyspace.pausing import each
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.value_types import VALUE_TYPES, content_of, type_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import logged_database
-from kvservice.protocol.reply import OK, ErrorReply, Reply, Status
+from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec
-from kvservice.state_machine.digest_compiled import sum_of
 from kvservice.state_machine.released_keys import keys_at_level_2
+from kvservice.state_machine.reply_hash import with_replies
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from kvservice.structures import Document
@@ -144,21 +143,12 @@ class StateDigests:
     # -- entries ------------------------------------------------------------------------------------------------------
 
     def answered(self, replies: Sequence[Reply]) -> None:
-        """Add the replies of writes of the current entry. Hot path.
-
-        Replies are summed and OK counts as 0, because one node may run as a group what another runs one by one.
-        """
-        for reply in replies:
-            if type(reply) is int:
-                self._answers += reply
-            elif type(reply) is bytes:
-                self._answers += crc32(reply)
-            elif reply is not OK:
-                self._answers += hash_of_reply(reply)
+        """Add the replies of writes of the current entry. Hot path."""
+        self._answers = with_replies(self._answers, replies)
 
     def add(self, index: int, term: int, stamp_ms: int, payload: bytes) -> None:
         """Add an applied entry to the chain. Hot path."""
-        entry = _ENTRY(index, term, stamp_ms, _crc(payload), self.failures, self._answers & MASK)
+        entry = _ENTRY(index, term, stamp_ms, _crc(payload), self.failures, self._answers)
         self.failures = self._answers = 0
         self._high = _extend(self._high, entry)
         self._low = crc32(entry, self._low)
@@ -352,30 +342,6 @@ class Reading:
         window = SAMPLE_BYTES // 4
         start = self._index * window % len(text)
         return b"%d" % len(text) + text[:window] + text[start : start + window] + text[-window:]
-
-
-class Uncounted(list[Reply]):
-    """The reply of a transaction, which the digest skips because it has the reply of each write inside already."""
-
-    __slots__ = ()
-
-
-def hash_of_reply(reply: Reply) -> int:
-    """Return what ``StateDigests.answered`` adds for a reply that is no integer."""
-    return sum_of(reply, _sum_of)
-
-
-def _sum_of(reply: Reply) -> int:
-    """Return the hash of a reply of any type; 0 for OK, and for errors, which are counted separately."""
-    if isinstance(reply, Uncounted):
-        return 0
-    if isinstance(reply, Status):
-        return 0 if reply == OK else crc32(reply.text)
-    if isinstance(reply, ErrorReply):
-        return 0
-    if isinstance(reply, list):
-        return sum([place * _sum_of(one) for place, one in enumerate(each(reply), 1)])
-    return crc32(reply if isinstance(reply, bytes) else repr(reply).encode())
 
 
 def _filled_slots(databases: Sequence[Database], first: int, end: int) -> list[int]:

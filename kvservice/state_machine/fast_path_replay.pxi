@@ -64,11 +64,16 @@ cdef class Replayer:
     cdef bint _run(self, object database, list args) except -1:
         """Apply a command; False, with nothing changed, if it is left to Python."""
         cdef LoggedCommand known = self._simple(args)
-        if known is None and len(args) == 5 and args[0] == b"REDAN.ONCE.GROWING" and args[2] == b"SET":
-            # Around a plain SET, this wrapper too needs only a call of its function.
+        cdef LoggedCommand keyed = known
+        cdef list keyed_args = args
+        if known is None and len(args) > 2 and args[0] in (b"REDAN.ONCE.GROWING", b"REDAN.ONCE"):
+            # The wrapper of a request id runs its command through ``Machine.call``. Only its slot is checked here.
             known = self._known.get(args[0])
+            if self._owned is not None:
+                keyed_args = args[2:]
+                keyed = self._simple(keyed_args)
         if known is not None:
-            if self._owned is not None and self._owned_slot(known, args) == NO_SLOT:
+            if self._owned is not None and (keyed is None or self._owned_slot(keyed, keyed_args) == NO_SLOT):
                 return False
             self._apply(database, known, args)
             if not known.first_key:

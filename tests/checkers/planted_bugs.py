@@ -151,9 +151,11 @@ def parcels_lose_the_first_string_of_a_slot() -> None:
 def coordination_goes_wrong() -> None:
     """Request ids are forgotten, and all comparisons of tokens and versions hold."""
     from kvservice.commands.internal import txn
+    from kvservice.state_machine import context
     from kvservice.state_machine.tables.request_ids import RequestIdTable
 
-    RequestIdTable.load = lambda _table, _answer: None
+    # The methods of a compiled class can be overridden, but not replaced.
+    context.RequestIdTable = type("Forgetful", (RequestIdTable,), {"load": lambda _table, _answer: None})
     txn.holds = lambda *_arguments: True
 
 

@@ -22,23 +22,17 @@ from typing import Final
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants, changes_from
 from kvservice.commands.internal.leases import GRANT
-from kvservice.commands.internal.request_ids_compiled import in_front_of
-from kvservice.errors import NotAppliedError, NotWithShards, RequestError, ScriptStopped
+from kvservice.commands.internal.run_once import digest_for, logged_spec, run_once, slot_of_retry
+from kvservice.errors import NotAppliedError, NotWithShards, ScriptStopped
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, leaf, no_keys
-from kvservice.state_machine.behaviour_levels import RETRIED_READS_SKIP_DIGEST
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, no_keys
 from kvservice.state_machine.context import Context
-from kvservice.state_machine.digest import Uncounted
 from kvservice.state_machine.tables.request_ids import (
-    HAS_READS,
-    MEASURED_BYTES_MAX,
     as_sent,
-    digest_of,
     encode_kept_reply,
 )
 from kvservice.state_machine.tables.retries import is_retry
-from kvservice.state_machine.tables.shards import ShardTable
 
 _NAMES: Final = Variants(b"REDAN.ONCE")
 ONCE: Final = _NAMES.writing
@@ -92,33 +86,6 @@ def remember(context: Context, args: Args) -> Reply:
     return OK
 
 
-def _slot_of(context: Context, spec: CommandSpec, command: Args) -> int:
-    """Return the slot by which a retry is routed. A range or a shard channel has one, but no key."""
-    shards = context.tables.of(ShardTable)
-    try:
-        return NO_SLOT if shards.plan is None else shards.slot_for(spec.slot_keys_of(command))
-    except RequestError:
-        return NO_SLOT
-
-
-def _remember_unless_refused(context: Context, spec: CommandSpec, args: Args, arguments: bytes, reply: Reply) -> None:
-    if not (type(reply) is ErrorReply and isinstance(reply.cause, NotWithShards)):
-        context.request_ids.remember(args[1], arguments, reply, _slot_of(context, spec, args[COMMAND_AT:]))
-
-
-def _digest(context: Context, spec: CommandSpec, command: Args) -> bytes:
-    has_reads = spec.inside is not None and not spec.is_script
-    if command[0] == GRANT:
-        # A retry after an upgrade names an owner, which the first attempt did not.
-        command = without_owner(command)
-    return digest_of(context.db.index, command) + (HAS_READS if has_reads else b"")
-
-
-def _for_digest(spec: CommandSpec, reply: Reply) -> Reply:
-    """Keep the reply of a transaction out of the digest, because it includes reads."""
-    return reply if spec.inside is None or not isinstance(reply, list) else Uncounted(reply)
-
-
 def _without_effect(spec: CommandSpec) -> tuple[type[Exception], ...]:
     """Return the errors after which Lua has changed nothing. A script may have written before NotWithShards."""
     return (NotAppliedError, ScriptStopped, *([NotWithShards] if spec.name.startswith("function|") else []))
@@ -128,33 +95,18 @@ def _without_effect(spec: CommandSpec) -> tuple[type[Exception], ...]:
 def _specs(table: CommandTable) -> list[CommandSpec]:
     def inner(args: Args) -> tuple[CommandSpec, Args]:
         command = args[COMMAND_AT:]
-        spec = table.find_any(command[0])
-        assert spec is not None, f"the log holds the unknown command {command[0]!r}"
-        return (leaf(spec, command) if spec.subcommands else spec), command
+        return logged_spec(table, command), command
 
     def run(context: Context, args: Args) -> Reply:
-        spec, command = inner(args)
-        request_id, arguments = args[1], _digest(context, spec, command)
-        if (first := context.request_ids.first_reply(request_id, arguments)) is not None:
-            is_digested = context.tables.level >= RETRIED_READS_SKIP_DIGEST
-            return _for_digest(spec, first[0]) if is_digested else first[0]
-        # The reply becomes part of the state, so every node must build it, even if no client waits for it.
-        budget = context.replies
-        left, budget.left = budget.left, max(budget.bytes_max, MEASURED_BYTES_MAX)
-        try:
-            reply = context.call(command)
-        finally:
-            budget.left = left
-        _remember_unless_refused(context, spec, args, arguments, reply)
-        return _for_digest(spec, reply)
+        return run_once(table, context, args[1], args[COMMAND_AT:])
 
     def run_scripted(context: Context, args: Args) -> Several:
         spec, command = inner(args)
-        request_id, arguments = args[1], _digest(context, spec, command)
+        request_id, arguments = args[1], digest_for(context, spec, command)
         if (first := context.request_ids.first_reply(request_id, arguments)) is not None:
             return Several([], [], first[0], [])
         replies: list[Reply] = []
-        slot = _slot_of(context, spec, command)
+        slot = slot_of_retry(context, spec, command)
 
         def settle() -> tuple[Reply, list[Args]]:
             [reply] = replies
@@ -184,7 +136,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
             spec.check_growth(command, length_of, bytes_max)
 
     specs = _NAMES.specs(
-        in_front_of(run), run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
+        run, run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
         find_keys=keys_of, slot_keys=slot_keys_of, check_growth=check_growth, find_level=level_of,
         shown_as=lambda args: [args[COMMAND_AT:]], changes=changes_from(COMMAND_AT, table),
     )  # fmt: skip

@@ -1,3 +1,4 @@
+# cython: nonecheck=True, annotation_typing=False
 """Request-id deduplication: the first reply to each write with a request id, so that a retry does not run it again.
 
 This is replicated state, so every node has the same replies, also after a failover or loading a snapshot. The oldest
@@ -12,7 +13,6 @@ one attempt of a request may have the prefix while another lacks it. Those two m
 Guarantees: the same calls give the same content and digest on every node. A retry gets the first reply only if it is
 the same command on the same database.
 Leaves to the caller: checking before a command runs, and recording after it ran (commands/internal/request_ids).
-Cost: 3 us per write, to hash its arguments and encode its reply.
 Reference: Raft thesis, section 6.3. It uses client sessions; calls here have no session, so they carry request ids.
 """
 
@@ -34,7 +34,8 @@ from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
 from kvservice.state_machine.tables.registry import FeatureLevel, StateTables
-from kvservice.state_machine.tables.retries import RetryTable, is_retry, without_age
+from kvservice.state_machine.tables.retries import MARK, RetryTable, without_age
+from kvservice.structures.untracked import untracked
 from replication.feature_level import LEVEL_8
 
 REQUESTS_MAX: Final = 100_000
@@ -58,6 +59,10 @@ DIGEST_BYTES: Final = 16
 HAS_READS: Final = b"r"
 """Appended to the digest of a compound command that includes reads."""
 _ENCODED_OK: Final = encode_replies([OK])
+_HEADS: Final = [b":%d:" % size for size in range(1024)]
+"""What precedes a short argument in a digest. Copying such an argument costs less than an update of the hash."""
+_new_hash: Final = blake2b(digest_size=DIGEST_BYTES).copy
+_new_tuple: Final = getattr(tuple, "__new__")  # noqa: B009 - Cython would check the class on each call
 
 
 class RequestIdReused(RequestError):  # noqa: N818 - named like the other errors
@@ -164,20 +169,24 @@ class RequestIdTable:
         if owner_of(request_id):
             answer = answers.get(request_id[OWNER_BYTES:])
             return answer if answer is not None and answer.arguments == arguments else None
-        found = [answers.get(owner + request_id) for owner in self._owners]
-        return min([each for each in found if each is not None and each.arguments == arguments], default=None)
+        for owner in self._owners:
+            other = answers.get(owner + request_id) if owner else None
+            if other is not None and other.arguments == arguments and (answer is None or other < answer):
+                answer = other
+        return answer
 
     def first_reply(self, logged_id: bytes, arguments: bytes) -> tuple[Reply] | None:
         """Return the first reply to a request, or None if it is to run.
 
         Raise RequestIdReused, ReplyNotKept, RequestIdExpired, or the error that the first attempt got.
         """
-        request_id = without_age(logged_id)
+        is_retry = logged_id.startswith(MARK)
+        request_id = without_age(logged_id) if is_retry else logged_id
         answer = self.find(request_id, arguments)
         if answer is None:
-            if request_id in self._retries:
+            if request_id in self._retries.slots:
                 raise ReplyNotKept
-            if self._retries.may_have_forgotten(logged_id, self._stamp_ms()):
+            if is_retry and self._retries.may_have_forgotten(logged_id, self._stamp_ms()):
                 raise RequestIdExpired
             return None
         if answer.arguments != arguments:
@@ -195,10 +204,12 @@ class RequestIdTable:
 
     def remember_encoded(self, logged_id: bytes, arguments: bytes, reply: bytes, slot: int = NO_SLOT) -> None:
         """Like ``remember``, for a result of ``encode_kept_reply``."""
-        request_id = without_age(logged_id)
-        if is_retry(logged_id):
+        request_id = logged_id
+        if logged_id.startswith(MARK):
+            request_id = without_age(logged_id)
             self._retries.note_retried(request_id, slot)
-        self.load(Answer(request_id, arguments, reply, slot, self._stamp_ms()))
+        # The constructor of a NamedTuple is Python code, and the garbage collector would visit a whole table of them.
+        self.load(untracked(_new_tuple(Answer, (request_id, arguments, reply, slot, self._stamp_ms()))))
 
     def load(self, answer: Answer) -> None:
         """Append an answer, and evict the oldest ones beyond the limits."""
@@ -236,10 +247,10 @@ class RequestIdTable:
 
     def _oldest(self) -> bytes:
         """Return the id of the oldest answer. Only a late one can be older than the first."""
-        first, heap = next(iter(self._answers.values())), self._late_heap
+        first, heap = next(iter(self._answers)), self._late_heap
         while heap and self._late.get(heap[0][2]) != heap[0][1]:
             heappop(heap)
-        return heap[0][2] if heap and heap[0][0] < first.stamp_ms else first.request_id
+        return heap[0][2] if heap and heap[0][0] < self._answers[first].stamp_ms else first
 
     def _remove(self, request_id: bytes) -> Answer:
         answer = self._answers.pop(request_id)
@@ -250,7 +261,8 @@ class RequestIdTable:
         self.bytes_used -= answer.cost
         self.digest -= answer.digest
         self._late.pop(request_id, None)
-        self._long.pop(request_id, None)
+        if len(answer.reply) > SHORT_REPLY_BYTES:
+            del self._long[request_id]
         if answer.slot != NO_SLOT:
             del self._by_slot[answer.slot][request_id]
         return answer
@@ -286,7 +298,7 @@ def prefix_for(user: bytes) -> bytes:
 
 def owner_of(request_id: bytes) -> bytes:
     """Return the user's prefix of an id; empty if it has none."""
-    return request_id[:OWNER_BYTES] if request_id[:1] == OWNER_MARK and len(request_id) > OWNER_BYTES else b""
+    return request_id[:OWNER_BYTES] if len(request_id) > OWNER_BYTES and request_id.startswith(OWNER_MARK) else b""
 
 
 def as_sent(request_id: bytes) -> bytes:
@@ -311,13 +323,15 @@ def encode_kept_reply(reply: Reply) -> bytes:
 
 def digest_of(db: int, command: Args) -> bytes:
     """Return the digest of a command on a database."""
-    if len(command) == 3 and len(value := command[2]) < 1024:
-        # The usual SET. Each update costs more than copying a short argument.
-        name, key = command[0], command[1]
-        text = b"%d:%d:%b:%d:%b:%d:%b" % (db, len(name), name, len(key), key, len(value), value)
-        return blake2b(text, digest_size=DIGEST_BYTES).digest()
-    digest = blake2b(b"%d" % db, digest_size=DIGEST_BYTES)
+    digest, parts = _new_hash(), [b"%d" % db]
     for argument in command:
-        digest.update(b":%d:" % len(argument))
-        digest.update(argument)
+        size = len(argument)
+        if size < len(_HEADS):
+            parts.append(_HEADS[size])
+            parts.append(argument)
+        else:
+            digest.update(b"".join(parts) + b":%d:" % size)
+            digest.update(argument)
+            parts = []
+    digest.update(b"".join(parts))
     return digest.digest()

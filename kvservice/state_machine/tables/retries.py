@@ -64,13 +64,13 @@ class RetryTable:
     def __init__(self) -> None:
         self.forgotten_ms = 0
         """No forgotten request was answered later than this; 0 if none is forgotten."""
-        self._slots: OrderedDict[bytes, int] = OrderedDict()
+        self.slots: OrderedDict[bytes, int] = OrderedDict()
         """The slot of each retried id, oldest first."""
         self._ids_digest = 0
 
     def note_forgotten(self, stamp_ms: int) -> None:
         """Record that a request which was answered at this time is forgotten."""
-        self.forgotten_ms = max(self.forgotten_ms, stamp_ms)
+        self.forgotten_ms = stamp_ms if stamp_ms > self.forgotten_ms else self.forgotten_ms
 
     def may_have_forgotten(self, logged_id: bytes, stamp_ms: int) -> bool:
         """Return whether this is a retry whose first attempt may be among the forgotten requests."""
@@ -79,21 +79,18 @@ class RetryTable:
         age_ms, first_ms = _TIMES.unpack_from(logged_id, len(MARK))
         return bool(min(first_ms, stamp_ms - age_ms) <= self.forgotten_ms)
 
-    def __contains__(self, request_id: bytes) -> bool:
-        return request_id in self._slots
-
     def note_retried(self, request_id: bytes, slot: int) -> None:
         """Record that a retry has run, so that its first attempt may still be on its way."""
-        if request_id in self._slots:
+        if request_id in self.slots:
             return
-        self._slots[request_id] = slot
+        self.slots[request_id] = slot
         self._ids_digest += _checksum(request_id, slot)
-        if len(self._slots) > RETRIED_MAX:
-            self._ids_digest -= _checksum(*self._slots.popitem(last=False))
+        if len(self.slots) > RETRIED_MAX:
+            self._ids_digest -= _checksum(*self.slots.popitem(last=False))
 
     def retried_in(self, slots: Container[int]) -> list[tuple[bytes, int]]:
         """Return the retried ids of some slots, each with its slot."""
-        return [each for each in self._slots.items() if each[1] in slots]
+        return [each for each in self.slots.items() if each[1] in slots]
 
     def set_back(self, _by_ms: int, to_ms: int) -> None:
         """Count the forgotten requests as answered by ``to_ms``, or every retry would be refused."""
@@ -106,7 +103,7 @@ class RetryTable:
 
     def records(self) -> Iterable[Record]:
         """Return the time, and then the ids in pieces."""
-        ids, slots = [*self._slots], [*self._slots.values()]
+        ids, slots = [*self.slots], [*self.slots.values()]
         pieces = (
             [ids[at : at + IDS_A_RECORD], slots[at : at + IDS_A_RECORD]] for at in range(0, len(ids), IDS_A_RECORD)
         )
@@ -125,7 +122,7 @@ class RetryTable:
 
     def take(self, other: RetryTable) -> None:
         """Replace the content with that of another table."""
-        self.forgotten_ms, self._slots, self._ids_digest = other.forgotten_ms, other._slots, other._ids_digest
+        self.forgotten_ms, self.slots, self._ids_digest = other.forgotten_ms, other.slots, other._ids_digest
 
 
 def _checksum(request_id: bytes, slot: int) -> int:

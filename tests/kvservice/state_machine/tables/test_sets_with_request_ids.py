@@ -1,13 +1,13 @@
-"""The fast paths of a plain SET with a request id give the results of the general path, with fewer steps."""
+"""A write with a request id has one result, whether it is batched, run alone or replayed, and that of the release."""
 
 from __future__ import annotations
 
+from binascii import crc32
 from random import Random
 
 import pytest
 
-from kvservice.commands.internal import request_ids as wrappers
-from kvservice.commands.internal.request_ids import GROWING
+from kvservice.commands.internal.request_ids import GROWING, ONCE
 from kvservice.dispatch import connections
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
@@ -16,11 +16,20 @@ from kvservice.state_machine.tables import request_ids, retries
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.request_ids import Answer, prefix_for
 from replication.feature_level import LEVEL_8, NEWEST_LEVEL, OLDEST_LEVEL
-from tests.harness.work import steps_of
 from tests.kvservice.fake_node import FakeNode, texts
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, keys_of
 
 OWNERS = [b"", prefix_for(b"ann"), prefix_for(b"bob")]
+RELEASED = {
+    1: (78350726, 5116774634785, 7106838354600285301),
+    2: (3039193845, 5118984950722, 1232759922440903065),
+    3: (898290102, 13623046200714, 7769795249501517276),
+    4: (3263686360, 13619197596693, 5894265192604617014),
+    5: (912411036, 13622265525665, 15271706332295258153),
+    6: (304354583, 13616431305791, 4299523916921462027),
+    7: (530578253, 13615993988121, 1090626931637862565),
+}
+"""By level, what 0.6.0 gives: a checksum of the replies, and the digests of the request ids and of the state."""
 
 
 def random_write(rng, owners, may_retry):
@@ -38,25 +47,25 @@ def random_write(rng, owners, may_retry):
 
 
 def state_of(machine):
-    table = {
-        name: value
-        for name, value in vars(machine.request_ids).items()
-        if name not in ("_stamp_ms", "_level", "_retries")
-    }
-    return table, machine.tables.digest, machine.digests.value, [*map(keys_of, machine.databases)]
+    table = machine.request_ids
+    return (
+        table.answers(),
+        table.bytes_used,
+        machine.tables.digest,
+        machine.digests.value,
+        [*map(keys_of, machine.databases)],
+    )
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL + 1))
-def test_set_command_with_idempotency_key_behaves_the_same_in_c_extension_and_python(level, monkeypatch):
+def test_writes_with_request_ids_leave_the_released_state_on_leader_and_followers(level, monkeypatch):
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
     monkeypatch.setattr(request_ids, "BYTES_MAX", 5500)
     monkeypatch.setattr(retries, "RETRIED_MAX", 2)
-    monkeypatch.setattr(wrappers, "in_front_of", lambda general: general)
     spec = TABLE.find_any(GROWING)
-    [in_python] = [each for each in wrappers._specs(TABLE) if each.name == spec.name]
     plain, leader, follower = machines = [Machine(TABLE, 2, Random) for _ in range(3)]
-    rng = Random(level)
+    rng, replies = Random(level), []
     for machine in machines:
         machine.tables.of(FeatureLevel).raise_to(level)
     for index in range(1, 101):
@@ -70,11 +79,14 @@ def test_set_command_with_idempotency_key_behaves_the_same_in_c_extension_and_py
                 # As from another shard: an older answer, a newer one, and one with a slot.
                 slot, ahead_ms = {70: (-1, -9), 80: (-1, 2), 90: (5, 0)}[index]
                 machine.request_ids.load(Answer(b"moved%d" % index, b"", b"", slot, START_MS + index + ahead_ms))
-        assert texts(leader.execute(db, spec, commands)) == texts(plain.execute(db, in_python, commands))
+        replies += texts(leader.execute(db, spec, commands))
+        plain._replay_in_python(payload, 0)
         follower.replay(payload)
         for machine in machines:
             machine.end_entry()
         assert state_of(leader) == state_of(follower) == state_of(plain)
+    if level in RELEASED:
+        assert (crc32(repr(replies).encode()), leader.request_ids.digest, leader.digests.value) == RELEASED[level]
 
 
 def outcome_of(lines, is_trusted, settings):
@@ -106,21 +118,11 @@ def test_set_commands_with_idempotency_keys_behave_the_same_batched_and_one_by_o
     assert together == outcome_of(["a SET k v", last], is_trusted, settings)
 
 
-def steps_on_leader_and_follower(name):
-    node, follower = FakeNode(), Machine(TABLE, 1, Random)
-    peer = node.peer()
-    peer.is_trusted = True
-    lines = [f"{GROWING.decode()} {number} {name} k v" for number in range(200)]
-    on_leader = steps_of(lambda: node.run(peer, *lines))
+@pytest.mark.parametrize("line", ["SET k v", "set k v PX 5", "INCR n", "HSET h f v", "DEL k", "APPEND k v"])
+def test_follower_replays_any_write_with_request_id_without_the_general_path(line, monkeypatch):
+    follower, command = Machine(TABLE, 1, Random), line.encode().split()
     follower.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
     follower.begin_entry(1, 1, START_MS, b"")
-    on_follower = steps_of(lambda: follower.replay(node.payloads()[-1]))
-    assert len(follower.request_ids) == 8
-    return on_leader, on_follower
-
-
-def test_optimized_set_with_idempotency_key_takes_under_a_third_of_the_steps_of_regular_set(monkeypatch):
-    monkeypatch.setattr(request_ids, "REQUESTS_MAX", 8)
-    # Only the name in upper case, which the APIs send, takes the fast paths.
-    for fast, general in zip(steps_on_leader_and_follower("SET"), steps_on_leader_and_follower("set"), strict=True):
-        assert 3 * fast < general
+    monkeypatch.setattr(follower, "execute", None)
+    follower.replay(encode_commands([[GROWING, b"a", *command], [ONCE, b"b", *command], [ONCE, b"b", *command]]))
+    assert [answer.request_id for answer in follower.request_ids.answers()] == [b"a", b"b"]

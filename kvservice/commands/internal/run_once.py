@@ -1,0 +1,65 @@
+# cython: nonecheck=True, annotation_typing=False
+"""Runs the write inside a wrapper with a request id. commands/internal/request_ids has the wrappers and guarantees."""
+
+from __future__ import annotations
+
+from kvservice.commands.internal.leases import GRANT
+from kvservice.errors import NotWithShards, RequestError
+from kvservice.keyspace.slots import NO_SLOT
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, leaf
+from kvservice.state_machine.behaviour_levels import RETRIED_READS_SKIP_DIGEST
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.reply_hash import Uncounted
+from kvservice.state_machine.tables.request_ids import HAS_READS, MEASURED_BYTES_MAX, digest_of
+from kvservice.state_machine.tables.shards import ShardTable
+
+
+def slot_of_retry(context: Context, spec: CommandSpec, command: Args) -> int:
+    """Return the slot by which a retry is routed. A range or a shard channel has one, but no key."""
+    shards = context.tables.of(ShardTable)
+    try:
+        return NO_SLOT if shards.plan is None else shards.slot_for(spec.slot_keys_of(command))
+    except RequestError:
+        return NO_SLOT
+
+
+def logged_spec(table: CommandTable, command: Args) -> CommandSpec:
+    """Return the spec of a command inside a wrapper."""
+    spec = table.by_name.get(command[0]) or table.find_any(command[0])
+    assert spec is not None, f"the log holds the unknown command {command[0]!r}"
+    return leaf(spec, command) if spec.subcommands else spec
+
+
+def digest_for(context: Context, spec: CommandSpec, command: Args) -> bytes:
+    """Return what tells a retry of a command from another command with the same id."""
+    has_reads = spec.inside is not None and not spec.is_script
+    if command[0] == GRANT:
+        # A retry after an upgrade names an owner, which the first attempt did not.
+        command = command[:2]
+    return digest_of(context.db.index, command) + (HAS_READS if has_reads else b"")
+
+
+def _for_digest(spec: CommandSpec, reply: Reply) -> Reply:
+    """Keep the reply of a transaction out of the digest, because it includes reads."""
+    return reply if spec.inside is None or not isinstance(reply, list) else Uncounted(reply)
+
+
+def run_once(table: CommandTable, context: Context, request_id: bytes, command: Args) -> Reply:
+    """Run a wrapped write, or return its first reply. Hot path."""
+    request_ids = context.request_ids
+    spec = logged_spec(table, command)
+    arguments = digest_for(context, spec, command)
+    if (first := request_ids.first_reply(request_id, arguments)) is not None:
+        is_digested = context.tables.level >= RETRIED_READS_SKIP_DIGEST
+        return _for_digest(spec, first[0]) if is_digested else first[0]
+    # The reply becomes part of the state, so every node must build it, even if no client waits for it.
+    budget = context.replies
+    left, budget.left = budget.left, max(budget.bytes_max, MEASURED_BYTES_MAX)
+    try:
+        reply = context.call(command)
+    finally:
+        budget.left = left
+    if not (type(reply) is ErrorReply and isinstance(reply.cause, NotWithShards)):
+        request_ids.remember(request_id, arguments, reply, slot_of_retry(context, spec, command))
+    return _for_digest(spec, reply)
