@@ -35,7 +35,6 @@ _EXCLUDED_BY: Final = {
 }
 """Each option, with those that must not come before it."""
 _WITHOUT_OPERAND: Final = (b"PERSIST", b"ENX", b"SATURATE")
-_ZERO: Final = LongDouble(0, 0)
 
 Options = dict[bytes, bytes]
 
@@ -115,7 +114,7 @@ class _Floats:
         total = _Float.of(long_double.add(current, self._amount), self._amount.mantissa < 0)
         if total.finite is None or not self._lowest.exact <= total.exact <= self._highest.exact:
             if not saturates:
-                return _Outcome([_printed(current), _printed(_ZERO)], None)
+                return _Outcome([_printed(current), _printed(long_double.ZERO)], None)
             total = self._highest if total.exact >= self._highest.exact else self._lowest
         applied = None if total.finite is None else long_double.add(total.finite, long_double.negated(current))
         if total.finite is None or applied is None:

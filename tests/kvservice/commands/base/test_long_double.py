@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from fractions import Fraction
+from random import Random
 
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvservice.commands.base import long_double
-from kvservice.commands.base.long_double import LongDouble, add, parse, text_of_number
+from kvservice.commands.base.long_double import LARGEST, LongDouble, add, parse, text_of_number
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import encode_reply
@@ -35,7 +36,32 @@ def exact(number: LongDouble | None) -> Fraction:
     return Fraction(number.mantissa) * Fraction(2) ** number.exponent
 
 
-LARGEST = LongDouble((1 << 64) - 1, 16384 - 64)
+def nearest(fraction: Fraction) -> Fraction:
+    """Round to a mantissa of 64 bits, half to even."""
+    exponent = fraction.numerator.bit_length() - fraction.denominator.bit_length() - 64
+    exponent += abs(fraction) >= Fraction(2) ** (exponent + 64)
+    unit = Fraction(2) ** max(exponent, -16445)
+    return round(fraction / unit) * unit
+
+
+def test_long_double_arithmetic_matches_rounded_fractions() -> None:
+    """The lengths and exponents lie on both sides of what fits into 128 bits."""
+    rng = Random(1)
+
+    def some_number() -> tuple[LongDouble, Fraction]:
+        digits = "".join(rng.choices(rng.choice(["0123456789", "09", "05"]), k=rng.randrange(1, 45)))
+        text = f"{rng.choice('+-')}{digits}e{rng.randrange(-45, 3)}"
+        number = parse(text.encode())
+        assert number is not None
+        assert exact(number) == nearest(Fraction(text)), text
+        return number, exact(number)
+
+    for _ in range(examples(2000)):
+        (left, one), (right, other) = some_number(), some_number()
+        total = add(left, right)
+        assert total is not None
+        assert exact(total) == nearest(one + other)
+        assert Fraction(text_of_number(total).decode()) == round(exact(total), 17)
 
 
 @pytest.mark.slow
@@ -75,7 +101,7 @@ def test_largest_long_double_round_trips_through_text() -> None:
 
 def test_long_double_overflow_is_infinite_in_addition_and_rejected_in_parsing() -> None:
     assert add(LARGEST, LARGEST) is None
-    assert exact(add(LARGEST, LongDouble(1, 0))) == exact(LARGEST)
+    assert exact(add(LARGEST, parse(b"1") or LARGEST)) == exact(LARGEST) == (2**64 - 1) * 2 ** (16384 - 64)
     for text in (b"1.18973149535723176509e4932", b"1e4933", b"1e999999999999999999", b"0x1p16384"):
         with pytest.raises(ValueError, match="out of range"):
             parse(text)
