@@ -80,17 +80,6 @@ class LargeSlot:
                 break
         return found
 
-    def from_position(self, position: int, count: int) -> list[tuple[int, bytes]]:
-        """Return at least ``count`` (position, key) from a position on, in order, if there are as many."""
-        found: list[tuple[int, bytes]] = []
-        for number in range(position >> LIST_BITS, LISTS):
-            keys = self.lists.get(number)
-            if keys:
-                found += sorted([(place, key) for key in keys if (place := crc32(key)) >= position])
-                if len(found) > count:
-                    break
-        return found
-
 
 class LargeSlotWalk:
     """Hands out the keys that a large slot had at one moment, each once and in no particular order.

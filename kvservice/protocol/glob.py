@@ -1,14 +1,14 @@
-"""The glob patterns of KEYS, SCAN and CONFIG GET, translated to compiled regular expressions.
+"""The glob patterns of KEYS, SCAN and CONFIG GET.
 
 A pattern consists of fixed-length segments with stars between them. The earliest match of a segment after a star is
-always good enough, so every star becomes an atomic group. Matching therefore never backtracks, and for any pattern its
-time is at most proportional to the length of the pattern times the length of the name.
+always good enough. Matching (``glob_segments``) therefore never backtracks, and for any pattern its time is at most
+proportional to the length of the pattern times the length of the name.
 
-Compiling cannot pause, and takes about 2 µs for each byte and 25 µs for each star. So a long pattern is compiled only
-when it meets a name that is long enough to match it.
+Splitting a pattern cannot pause, and takes up to a microsecond for each byte. So a long pattern is split only when it
+meets a name that is long enough to match it.
 
 Guarantees: matches as Redis does, also for unclosed classes, reversed ranges, escapes in classes and trailing
-backslashes. The last 256 compiled patterns are cached.
+backslashes. The last 256 patterns are cached.
 Leaves to the caller: keeping patterns that are tried again and again in a ``PatternIndex`` (protocol/name_indexes).
 Reference: the Redis command page of KEYS; the behaviour of Redis 7 where that page is silent.
 """
@@ -20,15 +20,20 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
 
+from kvservice.protocol.glob_segments import Segments
+
 Matches = Callable[[bytes], bool]
 
 SHORT_BYTES_MAX: Final = 128
-"""A pattern of up to this length is compiled at once, in at most 2 ms."""
+"""A pattern of up to this length is split at once."""
 STARS_MAX: Final = 1000
 """In Redis, a pattern matches nothing if it has more runs of stars than this, not counting one at its end."""
-NEVER: Final = b"(?!)"
-ANY: Final = b"."
+ANY: Final = b"\1" * 256
+"""An item of a segment is one byte, or a table like this one that says for each byte whether it matches."""
 
+_NEGATION: Final = bytes.maketrans(b"\0\1", b"\1\0")
+_UPPER: Final = slice(ord("A"), ord("Z") + 1)
+_LOWER: Final = slice(ord("a"), ord("z") + 1)
 _SPECIAL: Final = re.compile(rb"[*?[\\]")
 _CLASS_ITEM: Final = re.compile(rb"\\.|[^\]]-.|[^\]]", re.DOTALL)
 _TOKEN: Final = re.compile(
@@ -66,7 +71,7 @@ def matcher(pattern: bytes, ignore_case: bool = False, limits_stars: bool = True
     if is_literal(pattern) and not ignore_case:
         return pattern.__eq__
     if len(pattern) <= SHORT_BYTES_MAX:
-        return _compiled(pattern, ignore_case)
+        return Segments(segments_of(pattern, ignore_case))
     return _LongPattern(pattern, ignore_case, limits_stars).matches
 
 
@@ -88,7 +93,7 @@ class _LongPattern:
                 return False
             token = _TOKEN.match(self._pattern, self._position)
             if token is None:
-                self._matches = _compiled(self._pattern, self._ignore_case)
+                self._matches = Segments(segments_of(self._pattern, self._ignore_case))
                 continue
             self._position = token.end()
             if token.lastgroup != "stars":
@@ -98,43 +103,46 @@ class _LongPattern:
         return self._matches(name)
 
 
-def _compiled(pattern: bytes, ignore_case: bool) -> Matches:
-    flags = re.DOTALL | (re.IGNORECASE if ignore_case else 0)
-    fullmatch = re.compile(translated(pattern), flags).fullmatch
-    only_stars = not pattern.strip(b"*")
+def segments_of(pattern: bytes, ignore_case: bool = False) -> tuple[tuple[bytes, ...], ...]:
+    """Split a pattern at its runs of stars, into an item for each byte that it matches."""
+    segments: list[list[bytes]] = [[]]
+    items = {b"?": ANY}
+    for token in _TOKEN.finditer(pattern):
+        kind, text = token.lastgroup, token[0]
+        if kind == "stars":
+            segments.append([])
+        elif kind is None and text != b"?" and not ignore_case:
+            segments[-1].append(text[-1:])
+        else:
+            if text not in items:
+                listed = token["items"] if kind else b"\\" + text[-1:]
+                items[text] = _table(listed, is_negated=bool(token["not"]), ignore_case=ignore_case)
+            segments[-1].append(items[text])
+    return tuple(map(tuple, segments))
 
-    def matches(name: bytes) -> bool:
-        # No star matches the empty name in Redis; callers treat the pattern "*" as no pattern.
-        return fullmatch(name) is not None and not (only_stars and not name and pattern)
 
-    return matches
+def _table(listed: bytes, *, is_negated: bool, ignore_case: bool) -> bytes:
+    """Return the item for the inside of a character class."""
+    members = bytearray(256)
+    for item in set(_CLASS_ITEM.findall(listed)):
+        low, high = sorted((item[0] if len(item) == 3 else item[-1], item[-1]))
+        members[low : high + 1] = ANY[low : high + 1]
+    if ignore_case:
+        members[_UPPER] = members[_LOWER] = bytes(map(max, members[_UPPER], members[_LOWER]))
+    return bytes(members).translate(_NEGATION) if is_negated else bytes(members)
 
 
 def translated(pattern: bytes) -> bytes:
-    """Return the regular expression of a glob."""
-    segments: list[list[bytes]] = [[]]
-    for token in _TOKEN.finditer(pattern):
-        if token.lastgroup == "stars":
-            segments.append([])
-        elif token.lastgroup == "items":
-            segments[-1].append(_class(token["items"], is_negated=bool(token["not"])))
-        else:
-            segments[-1].append(ANY if token[0] == b"?" else re.escape(token[0][-1:]))
-    parts = [b"".join(row) for row in segments]
+    """Return the regular expression of a glob, in which every star is an atomic group."""
+    parts = [b"".join(map(_expression_of, segment)) for segment in segments_of(pattern)]
     if len(parts) == 1:
         return parts[0]
     middle = b"".join(b"(?>.*?%b)" % part for part in parts[1:-1])
     return parts[0] + middle + b".*" + parts[-1]
 
 
-def _class(items: bytes, *, is_negated: bool) -> bytes:
-    """Translate the inside of a character class. The result has at most 128 ranges, however long the class is."""
-    members = bytearray(256)
-    for item in set(_CLASS_ITEM.findall(items)):
-        low, high = sorted((item[0] if len(item) == 3 else item[-1], item[-1]))
-        members[low : high + 1] = b"x" * (high + 1 - low)
-    runs = [run.span() for run in re.finditer(b"x+", members)]
-    body = b"".join(b"\\x%02x-\\x%02x" % (first, end - 1) for first, end in runs)
-    if not body:
-        return ANY if is_negated else NEVER
-    return b"[%b%b]" % (b"^" if is_negated else b"", body)
+def _expression_of(item: bytes) -> bytes:
+    if len(item) == 1:
+        return re.escape(item)
+    body = b"".join(b"\\x%02x-\\x%02x" % (run.start(), run.end() - 1) for run in re.finditer(b"\1+", item))
+    return b"[%b]" % body if body else b"(?!)"

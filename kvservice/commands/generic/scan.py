@@ -13,19 +13,18 @@ Reference: the Redis command pages of SCAN and KEYS.
 from __future__ import annotations
 
 import re
-from binascii import crc32
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Sequence
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.generic.key_selection import Selection
 from kvservice.errors import RequestError
-from kvservice.keyspace.database import Database
+from kvservice.keyspace.database import EMPTY_SLOT, Database
 from kvservice.keyspace.large_slots import walks_of
-from kvservice.keyspace.pausing import PIECE, each, each_of, pause
 from kvservice.keyspace.slots import SLOTS, key_in_slot
-from kvservice.keyspace.value_types import type_of
+from kvservice.keyspace.value_types import VALUE_TYPES
+from kvservice.keyspace.values import INT64_MAX
 from kvservice.protocol.glob import is_literal, matcher
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CheckedAs, Walk
@@ -36,11 +35,15 @@ from kvservice.structures.untracked import untracked
 
 SCAN_OWNED: Final = b"REDAN.SCAN"
 AT_ONCE_KEYS: Final = 5_000
-"""Up to this many keys are read without a pause: a few ms."""
+"""Up to this many keys are read without a pause: a few ms with the slowest patterns."""
 POSITION_BITS: Final = 32
 COUNT_DEFAULT: Final = 10
 CURSOR_MAX: Final = (1 << 64) - 1
 CURSOR_FORM: Final = re.compile(rb"[+-]?[0-9]+")
+CLASSES_BY_TYPE: Final = {
+    name.lower(): frozenset(each for each, kind in VALUE_TYPES.items() if kind.type_name == name)
+    for name, *_ in VALUE_TYPES.values()
+}
 
 command = CommandGroup("generic")
 
@@ -49,7 +52,7 @@ def parse_cursor(text: bytes) -> int:
     """Parse a cursor as C's strtoul does. Raise RequestError."""
     if not text:
         return 0
-    if not CURSOR_FORM.fullmatch(text) or len(text) > 64:
+    if not (text.isdigit() or CURSOR_FORM.fullmatch(text)) or len(text) > 64:
         raise RequestError("invalid cursor")
     cursor = int(text)
     if abs(cursor) > CURSOR_MAX:
@@ -78,50 +81,10 @@ def options_of(args: Args, start: int, *, has_type: bool = True) -> tuple[int, b
     return count, pattern, type_name
 
 
-def walk(db: Database, cursor: int, count: int, end: int = SLOTS) -> tuple[int, list[bytes]]:
-    """Scan about ``count`` keys from ``cursor``. Return the next cursor, 0 at the end, and the unexpired keys.
-
-    The walk stops before the slot ``end``.
-    """
-    slot, position = cursor >> POSITION_BITS, cursor & ((1 << POSITION_BITS) - 1)
-    found: list[bytes] = []
-    values = db.values
-    wanted, paused_at = count, 0
-    while slot < end:
-        if size := len(values[slot]):
-            if wanted <= 0:
-                return slot << POSITION_BITS, found
-            if position == 0 and size <= wanted:
-                found += db.live_keys(slot)
-                wanted -= size
-            else:
-                page, last = _page(db, slot, position, wanted)
-                found += page
-                wanted -= len(page)
-                if last is not None:
-                    return (slot << POSITION_BITS) + last + 1, found
-        slot += 1
-        position = 0
-        if len(found) - paused_at > PIECE:
-            paused_at = len(found)
-            pause()
-    return end % SLOTS << POSITION_BITS, found
-
-
-def _page(db: Database, slot: int, position: int, wanted: int) -> tuple[list[bytes], int | None]:
-    """Return unexpired keys of a slot from a position on, and the last position read if the slot has more."""
-    crowded = db.large_slots.get(slot)
-    if crowded is not None:
-        ordered = crowded.from_position(position, wanted)
-    else:
-        ordered = sorted([(place, key) for key in db.values[slot] if (place := crc32(key)) >= position])
-    last = None
-    if len(ordered) > wanted:
-        last = ordered[wanted - 1][0]
-        while wanted < len(ordered) and ordered[wanted][0] == last:
-            wanted += 1
-        ordered = ordered[:wanted]
-    return db.live_among(slot, [key for _place, key in ordered]), last
+def _selection(db: Database, pattern: bytes | None, type_name: bytes | None = None) -> Selection:
+    matches = None if pattern is None or pattern == b"*" else matcher(pattern)
+    classes = None if type_name is None else CLASSES_BY_TYPE.get(type_name, ())
+    return Selection(db.values, db.expires, db.clock, matches, classes, True)
 
 
 def begin_keys(ctx: Context, args: Args) -> Walk | None:
@@ -143,22 +106,15 @@ def keys(ctx: Context, args: Args) -> Reply:
     if is_literal(pattern):
         return [pattern] if db.get(pattern) is not None else []
     ctx.expect(db.key_count)
-    live = each_of(key for slot in db.filled_slots() for some in _live_pieces(db, slot) for key in some)
-    matching: Iterable[bytes] = live if pattern == b"*" else filter(matcher(pattern), live)
-    return [*matching]
-
-
-def _live_pieces(db: Database, slot: int) -> Iterator[list[bytes]]:
-    stored = iter(db.values[slot])
-    while some := [*islice(stored, AT_ONCE_KEYS)]:
-        yield db.live_among(slot, some)
+    selection = _selection(db, pattern)
+    selection.take_slots(0, INT64_MAX)
+    return selection.found
 
 
 def begin_scan(ctx: Context, args: Args) -> Walk | None:
     """Start SCAN as a read in steps if COUNT is large."""
-    parse_cursor(args[1])
-    count, _pattern, _type_name = options_of(args, 2)
-    return None if min(count, ctx.db.key_count) <= AT_ONCE_KEYS else LongScan(ctx, args)
+    is_long = ctx.db.key_count > AT_ONCE_KEYS and options_of(args, 2)[0] > AT_ONCE_KEYS
+    return LongScan(ctx, args) if is_long else None
 
 
 @command(
@@ -188,27 +144,12 @@ def scan_owned(ctx: Context, args: Args) -> Reply:
 def _scan(ctx: Context, args: Args, end: int, count_max: int) -> Reply:
     cursor = parse_cursor(args[1])
     count, pattern, type_name = options_of(args, 2)
+    db = ctx.db
     count = min(count, count_max)
-    ctx.expect(min(count, ctx.db.key_count))
-    next_cursor, keys = _filtered_walk(ctx.db, cursor, count, end, pattern, type_name)
-    return [b"%d" % next_cursor, keys]
-
-
-def _filtered_walk(
-    db: Database, cursor: int, count: int, end: int, pattern: bytes | None, type_name: bytes | None
-) -> tuple[int, list[Reply]]:
-    next_cursor, keys = walk(db, cursor, count, end)
-    if pattern is not None:
-        matches = matcher(pattern)
-        keys = [key for key in each(keys) if matches(key)]
-    if type_name is not None:
-        get = db.get
-        keys = [
-            key
-            for key in each(keys)
-            if (value := get(key)) is not None and type_of(value).type_name.lower() == type_name
-        ]
-    return next_cursor, list(keys)
+    if count > AT_ONCE_KEYS:
+        ctx.expect(min(count, db.key_count))
+    selection = _selection(db, pattern, type_name)
+    return [b"%d" % selection.scan(cursor, count, end, db.large_slots), selection.found]
 
 
 class Listing:
@@ -216,57 +157,48 @@ class Listing:
 
     def __init__(self, ctx: Context, pattern: bytes) -> None:
         ctx.db.require_logged_expiries()
-        self._values, self._expires = list(ctx.db.values), list(ctx.db.expires)
-        self._walks = walks_of(ctx.db.large_slots, self._values)
-        self._is_expired = ctx.clock.copy().is_expired
-        self._matches = None if pattern == b"*" else matcher(pattern)
+        self._unread = list(ctx.db.values)
+        """The slots. One that is read out of its turn, early or in parts, is empty here."""
+        self._walks = walks_of(ctx.db.large_slots, self._unread)
+        for slot in self._walks:
+            self._unread[slot] = EMPTY_SLOT
+        matches = None if pattern == b"*" else matcher(pattern)
+        self._selection = Selection(self._unread, list(ctx.db.expires), ctx.clock.copy(), matches, None, False)
+        untracked(self._selection.found)
         self._slot = 0
-        self._early: dict[int, list[bytes]] = {}
-        """The matches of slots that changed before the read reached them."""
-        self._found: list[bytes] = untracked([])
         self.used: Sequence[bytes] = ()
 
     def save_before(self, slot: int, key: bytes) -> None:
         """Read a slot early, or the part of a large one with this key, because it is about to change."""
         if slot in self._walks:
-            self._found += self._matching(slot, self._walks[slot].take_around(key))
-        elif slot >= self._slot and slot not in self._early:
-            self._early[slot] = self._matching(slot, self._values[slot])
+            self._selection.take_keys(slot, self._walks[slot].take_around(key))
+        elif slot >= self._slot:
+            self._selection.take_keys(slot, self._unread[slot])
+            self._unread[slot] = EMPTY_SLOT
 
     def step(self, budget_keys: int) -> bool:
-        """Read the next slots."""
-        while self._slot < SLOTS and budget_keys > 0:
-            slot = self._slot
-            if slot in self._walks:
-                self._found += self._matching(slot, self._walks[slot].take_next(budget_keys))
-                self._slot += self._walks[slot].is_done
-                break
-            if size := len(self._values[slot]):
-                budget_keys -= size
-            if size or slot in self._early:
-                early = self._early.pop(slot, None)
-                self._found += self._matching(slot, self._values[slot]) if early is None else early
-            self._slot += 1
-        return self._slot == SLOTS
+        """Read the next slots, and after them the next part of a large one."""
+        if self._slot < SLOTS:
+            self._slot = self._selection.take_slots(self._slot, budget_keys)
+        elif self._walks:
+            slot, walk = next(iter(self._walks.items()))
+            self._selection.take_keys(slot, walk.take_next(budget_keys))
+            if walk.is_done:
+                del self._walks[slot]
+        return self._slot == SLOTS and not self._walks
 
     def reply(self) -> Reply:
         """Return the keys."""
-        return list(self._found)
-
-    def _matching(self, slot: int, keys: Iterable[bytes]) -> list[bytes]:
-        found, expiries, is_expired = list(keys), self._expires[slot], self._is_expired
-        if self._matches is not None:
-            found = list(filter(self._matches, found))
-        return [key for key in found if key not in expiries or not is_expired(expiries[key])] if expiries else found
+        return list(self._selection.found)
 
 
 class LongScan:
     """SCAN with a large COUNT, run as a series of smaller pages."""
 
     def __init__(self, ctx: Context, args: Args) -> None:
+        self._cursor = parse_cursor(args[1])
         ctx.db.require_logged_expiries()
         self._db = ctx.db
-        self._cursor = parse_cursor(args[1])
         self._left, self._pattern, self._type_name = options_of(args, 2)
         self._found: list[Reply] = []
         self.used: Sequence[bytes] = ()
@@ -277,8 +209,9 @@ class LongScan:
     def step(self, budget_keys: int) -> bool:
         """Scan the next keys."""
         count = min(self._left, budget_keys)
-        self._cursor, keys = _filtered_walk(self._db, self._cursor, count, SLOTS, self._pattern, self._type_name)
-        self._found += keys
+        selection = _selection(self._db, self._pattern, self._type_name)
+        self._cursor = selection.scan(self._cursor, count, SLOTS, self._db.large_slots)
+        self._found += selection.found
         self._left -= count
         return self._left <= 0 or self._cursor == 0
 

@@ -48,8 +48,8 @@ def test_publish_checks_only_patterns_whose_prefix_matches_channel(pattern):
 
 @pytest.mark.parametrize(("pattern", "compiled_max"), [("*:{}:news", 2), ("[r]oom:{}:*", 2 * MANY)])
 def test_psubscribe_pattern_is_compiled_once_and_only_if_it_may_match(pattern, compiled_max, monkeypatch):
-    compiled, translated = [], glob.translated
-    monkeypatch.setattr(glob, "translated", lambda text: compiled.append(text) or translated(text))
+    compiled, split = [], glob.segments_of
+    monkeypatch.setattr(glob, "segments_of", lambda text, *options: compiled.append(text) or split(text, *options))
     node = FakeNode()
     client(node, "PSUBSCRIBE " + " ".join(map(pattern.format, range(MANY))))
     assert node.run(node.peer(), *["PUBLISH room:7:news hello"] * 3) == [1] * 3

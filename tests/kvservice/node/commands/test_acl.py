@@ -83,8 +83,8 @@ def test_acl_change_applies_to_connected_clients_of_that_user_only():
 
 
 def test_acl_key_patterns_of_many_users_are_compiled_only_once(monkeypatch):
-    compiled, translated = [], glob.translated
-    monkeypatch.setattr(glob, "translated", lambda text: compiled.append(text) or translated(text))
+    compiled, split = [], glob.segments_of
+    monkeypatch.setattr(glob, "segments_of", lambda text, *options: compiled.append(text) or split(text, *options))
     node, peers = with_users(300)
     for _ in range(2):
         for number, peer in enumerate(peers):
