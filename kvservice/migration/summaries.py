@@ -19,7 +19,7 @@ import msgspec
 from xxhash import xxh3_64_intdigest
 
 from kvservice.commands.hyperloglog import registers
-from kvservice.commands.hyperloglog.registers_compiled import united
+from kvservice.commands.hyperloglog.registers_compiled import is_valid, registers_of
 from kvservice.commands.scripting.shebang import library_name
 from kvservice.documents.spelling import SpellingError
 from kvservice.errors import RequestError
@@ -139,10 +139,7 @@ def _of_document(body: bytes) -> tuple[str, int, bytes]:
 
 def _registers_of(text: bytes) -> bytes:
     """Return the registers of a HyperLogLog, which may be sparse or dense; any other string as it is."""
-    encoding = text[registers.ENCODING_AT] if len(text) > registers.HEAD_BYTES else None
-    if encoding == registers.SPARSE or (encoding == registers.DENSE and len(text) == registers.DENSE_BYTES):
-        return united(registers.NO_REGISTERS, text) or text
-    return text
+    return registers_of(text) or text if is_valid(text) else text
 
 
 class _Collection:

@@ -2,7 +2,7 @@
 
 PFCOUNT is a read and changes nothing. Redis caches the estimate in the string, so after a PFCOUNT the string differs
 from that of Redis in those eight bytes, until the next PFADD that changes it. An estimate that Redis has cached, as in
-an imported key, is used.
+an imported key, is used. Others are kept outside the state (``estimates``).
 
 Guarantees: errors are raised before anything has changed.
 Reference: the Redis command pages of the HyperLogLog group. ``registers`` describes the format.
@@ -14,25 +14,28 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.lookup import current_string, raw_of, read_string
+from kvservice.commands.hyperloglog.estimates import Estimates
 from kvservice.commands.hyperloglog.registers import (
     DENSE,
-    DENSE_BYTES,
     EMPTY,
     ENCODING_AT,
     HEAD_BYTES,
-    MAGIC,
-    NO_REGISTERS,
     OUT_OF_DATE,
     OUT_OF_DATE_AT,
     REGISTERS,
     SPARSE,
     ZEROS,
     Text,
-    dense,
-    estimated,
     runs_of,
 )
-from kvservice.commands.hyperloglog.registers_compiled import histogram, united, with_elements, with_registers
+from kvservice.commands.hyperloglog.registers_compiled import (
+    estimate_of,
+    is_valid,
+    registers_of,
+    united,
+    with_elements,
+    with_registers,
+)
 from kvservice.errors import DamagedValue, RequestError, WrongType
 from kvservice.keyspace.events import FEED_ONLY, STRING
 from kvservice.keyspace.paged_string import PAGED_FROM, PagedString, raw_string
@@ -45,39 +48,43 @@ ESTIMATE: Final = slice(8, HEAD_BYTES)
 TESTED_COUNTS: Final = (10, 100, 1_000, 10_000)
 STANDARD_ERROR: Final = 1.04 / REGISTERS**0.5
 _OF_KEYS: Final = "O(N) where N is the number of keys named"
+_ESTIMATES: Final = Estimates()
 
 command = CommandGroup("hyperloglog")
 
 
 def _checked(value: StringValue) -> Text:
     """Return a string if its header and length are those of a HyperLogLog. Raise WrongType."""
+    if type(value) is bytearray and is_valid(value):
+        return value
     text = raw_of(value)
-    if len(text) >= HEAD_BYTES and text[: len(MAGIC)] == MAGIC:
-        encoding = text[ENCODING_AT]
-        if encoding == SPARSE or (encoding == DENSE and len(text) == DENSE_BYTES):
-            return bytes(text) if isinstance(text, PagedString) else text
-    raise WrongType("Key is not a valid HyperLogLog string value.")
+    if isinstance(text, PagedString):
+        # A dense head is never valid for so long a string, and then the rest need not be copied.
+        text = bytes(text) if is_valid(text[:HEAD_BYTES]) else b""
+    if not is_valid(text):
+        raise WrongType("Key is not a valid HyperLogLog string value.")
+    return text
 
 
-def _registers_of(text: Text, others: bytes = NO_REGISTERS) -> bytes:
-    """Return the registers of a HyperLogLog, merged with ``others`` by maximum. Raise DamagedValue."""
-    registers = united(others, text)
-    if registers is None:
+def _united(union: bytearray | None, text: Text) -> bytearray:
+    """Raise a dense string's registers to those of another string; without one, copy that. Raise DamagedValue."""
+    union = united(union, text)
+    if union is None:
         raise DamagedValue
-    return registers
+    return union
 
 
-def _union(ctx: Context, keys: Args) -> tuple[bytes, bool]:
-    """Return the merged registers of some keys, and whether any of them has the dense encoding."""
-    registers, is_dense = NO_REGISTERS, False
+def _union(ctx: Context, keys: Args) -> tuple[bytearray, bool]:
+    """Return the union of some keys as a dense string, and whether any of them has the dense encoding."""
+    union, is_dense = None, False
     for key in keys:
         value = read_string(ctx, key)
         if value is None:
             continue
         text = _checked(value)
         is_dense |= text[ENCODING_AT] == DENSE
-        registers = _registers_of(text, registers)
-    return registers, is_dense
+        union = _united(union, text)
+    return union or _united(None, EMPTY), is_dense
 
 
 def _store(ctx: Context, key: bytes, text: bytearray, changes: int) -> None:
@@ -100,10 +107,10 @@ def pfadd(ctx: Context, args: Args) -> Reply:
     raised, changes = with_elements(text, args, 2, ctx.thresholds.hll_sparse_max_bytes)
     if changes < 0:
         raise DamagedValue
-    changes += value is None
-    if changes:
-        _store(ctx, args[1], raised, changes)
-    return 1 if changes else 0
+    if not changes and value is not None:
+        return 0
+    _store(ctx, args[1], raised if type(raised) is bytearray else bytearray(raised), changes + (value is None))
+    return 1
 
 
 @command("pfcount key:0+", "readonly", keys="RO access", since="2.8.9", complexity=_OF_KEYS)
@@ -116,10 +123,12 @@ def pfcount(ctx: Context, args: Args) -> Reply:
         text = _checked(value)
         if not text[OUT_OF_DATE_AT] & OUT_OF_DATE:
             return int.from_bytes(text[ESTIMATE], "little")
-        registers = _registers_of(text)
+        estimate = _ESTIMATES.fetch(args[1], text)
     else:
-        registers, _ = _union(ctx, args[1:])
-    return estimated(histogram(registers))
+        estimate = estimate_of(_union(ctx, args[1:])[0])
+    if estimate is None:
+        raise DamagedValue
+    return estimate
 
 
 @command(
@@ -129,13 +138,14 @@ def pfcount(ctx: Context, args: Args) -> Reply:
 def pfmerge(ctx: Context, args: Args) -> Reply:
     """Merges HyperLogLogs into one."""
     key = args[1]
-    registers, is_dense = _union(ctx, args[1:])
+    merged, is_dense = _union(ctx, args[1:])
     value = current_string(ctx, key)
     text = EMPTY if value is None else _checked(value)
     if is_dense:
-        merged = dense(text, registers)
+        merged[:HEAD_BYTES] = text[:HEAD_BYTES]
+        merged[ENCODING_AT] = DENSE
     else:
-        merged = with_registers(text, registers, ctx.thresholds.hll_sparse_max_bytes)
+        merged = with_registers(text, merged, ctx.thresholds.hll_sparse_max_bytes)
     _store(ctx, key, merged, 1)
     return OK
 
@@ -160,12 +170,12 @@ def pfdebug(ctx: Context, args: Args) -> Reply:
         if not is_sparse:
             raise RequestError("HLL encoding is not sparse")
         return b" ".join([_shown(value, run) for value, run in runs_of(text)])
-    registers = _registers_of(text)
+    dense = _united(None, text)
     if is_sparse:
-        ctx.db.put(args[2], dense(text, registers))
+        ctx.db.put(args[2], dense)
         if ctx.on_event is not None:
             ctx.on_event(FEED_ONLY, b"pfdebug", args[2])
-    return list(registers) if word == b"GETREG" else int(is_sparse)
+    return list(registers_of(dense) or ()) if word == b"GETREG" else int(is_sparse)
 
 
 def _shown(value: int, run: int) -> bytes:
@@ -179,17 +189,14 @@ def _shown(value: int, run: int) -> bytes:
 def pfselftest(ctx: Context, _args: Args) -> Reply:
     """Checks the estimates of HyperLogLogs.
 
-    It also checks that registers keep the values written to them.
+    It also checks that both encodings keep the same registers.
     """
-    registers = bytes([at * 37 % 64 for at in range(REGISTERS)])
-    if _registers_of(dense(EMPTY, registers)) != registers:
-        raise RequestError("TESTFAILED the dense encoding does not keep its registers")
-    texts: list[Text] = [EMPTY, dense(EMPTY, NO_REGISTERS)]
+    texts: list[Text] = [EMPTY, _united(None, EMPTY)]
     for count in TESTED_COUNTS:
         elements = [b"%d" % number for number in range(count)]
         texts = [with_elements(text, elements, 0, ctx.thresholds.hll_sparse_max_bytes)[0] for text in texts]
-        one, other = [estimated(histogram(_registers_of(text))) for text in texts]
-        if one != other:
+        one, other = map(estimate_of, texts)
+        if one is None or one != other or registers_of(texts[0]) != registers_of(texts[1]):
             raise RequestError("TESTFAILED dense/sparse disagree")
         if abs(one - count) > max(1, 6 * STANDARD_ERROR * count):
             raise RequestError(f"TESTFAILED Too big error. card:{count} abserr:{abs(one - count)}")

@@ -1,20 +1,29 @@
-"""Hashes elements, and raises and counts the registers of HyperLogLogs. registers.py has the layout."""
+"""Registers of HyperLogLogs. Each function but ``is_valid`` raises ValueError for a string that is not valid."""
 
 from collections.abc import Sequence
 
 from kvservice.commands.hyperloglog.registers import Text
 
-def with_elements(text: Text, args: Sequence[bytes], first: int, sparse_bytes_max: int) -> tuple[bytearray, int]:
-    """Add the arguments from ``first`` on; return the new string and the number of register updates.
+def is_valid(text: Text, /) -> bool:
+    """Return whether the head and the length of a string are those of a HyperLogLog."""
 
-    That number is negative if the string is corrupt.
+def with_elements(text: Text, args: Sequence[bytes], first: int, sparse_bytes_max: int, /) -> tuple[Text, int]:
+    """Add the arguments from ``first`` on; return the string, and how often a register rose.
+
+    If one did, the string is a new ``bytearray``. The number is negative if the string is damaged.
     """
 
-def with_registers(text: Text, registers: bytes, sparse_bytes_max: int) -> bytearray:
-    """Return a string whose registers are at least as high as the given ones. ``text`` must not be corrupt."""
+def with_registers(text: Text, dense: Text, sparse_bytes_max: int, /) -> bytearray:
+    """Return a string whose registers are at least as high as those of a dense one. It is not damaged."""
 
-def united(registers: bytes, text: Text) -> bytes | None:
-    """Return the maximum of each register and the same register of a string; None if the string is corrupt."""
+def united(union: bytearray | None, text: Text, /) -> bytearray | None:
+    """Raise a dense string's registers to those of another string and return it; None if the other is damaged.
 
-def histogram(registers: bytes) -> list[int]:
-    """Return how many registers have each value."""
+    Without a union, return a dense copy of the string.
+    """
+
+def registers_of(text: Text, /) -> bytes | None:
+    """Return the registers, a byte each; None if the string is damaged."""
+
+def estimate_of(text: Text, /) -> int | None:
+    """Return the estimated cardinality according to the registers; None if the string is damaged."""

@@ -1,16 +1,18 @@
-# cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Registers of HyperLogLogs: hashing elements, raising registers, and counting them.
+# cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False, binding=False
+"""Registers of HyperLogLogs: hashing elements, raising registers, and estimating the count.
 
 registers.py has the layout and the references. The hash is MurmurHash64A.
 
-Guarantees: the same bytes as Redis after the same commands. No argument is changed.
+Guarantees: the same bytes as Redis after the same commands. No argument is changed, except the union of ``united``.
 """
 
-from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_Resize
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+cimport cython
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_Resize
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from kvservice.keyspace.database_compiled cimport bytes_of
-from libc.stdint cimport uint8_t, uint16_t, uint64_t
-from libc.string cimport memcpy, memmove, memset
+from libc.math cimport INFINITY, sqrt
+from libc.stdint cimport INT64_MIN, uint8_t, uint16_t, uint32_t, uint64_t
+from libc.string cimport memcmp, memcpy, memmove, memset
 
 cdef extern from *:
     """
@@ -23,7 +25,10 @@ cdef enum:
     HEAD_BYTES = 16
     ENCODING_AT = 4
     DENSE = 0
+    SPARSE = 1
     DENSE_BYTES = HEAD_BYTES + REGISTERS * 6 // 8
+    GROUP_BYTES = 6  # eight registers of a dense string
+    LONGEST_RUN = 51  # the highest value of a register: the 50 hash bits that do not select the register, plus one
     SPARSE_VALUE_MAX = 32
     SPARSE_RUN_MAX = 4
     SHORT_ZEROS_MAX = 64
@@ -33,6 +38,7 @@ cdef enum:
     TOO_LARGE = -2
 
 cdef uint64_t FACTOR = 0xC6A4A7935BD1E995ULL
+cdef double ALPHA = 0.721347520444481703680  # 1 / (2 ln 2)
 
 
 cdef int _register_of(const uint8_t* text, size_t size, int* value) noexcept nogil:
@@ -149,112 +155,228 @@ cdef int _raise_in_runs(uint8_t* text, Py_ssize_t* size, int register, int value
 # -- dense strings -------------------------------------------------------------------------------------------------
 
 
-cdef inline bint _raise_in_bits(uint8_t* text, int register, int value) noexcept nogil:
+cdef inline uint64_t _group_at(const uint8_t* at) noexcept nogil:
+    """Return eight registers, the first one in the lowest bits."""
+    cdef uint32_t low
+    cdef uint16_t high
+    memcpy(&low, at, 4)
+    memcpy(&high, at + 4, 2)
+    return <uint64_t>high << 32 | low
+
+
+cdef inline void _put_group(uint8_t* at, uint64_t group) noexcept nogil:
+    cdef uint32_t low = <uint32_t>group
+    cdef uint16_t high = <uint16_t>(group >> 32)
+    memcpy(at, &low, 4)
+    memcpy(at + 4, &high, 2)
+
+
+cdef inline int _value_in_bits(const uint8_t* text, int register) noexcept nogil:
+    return _group_at(text + HEAD_BYTES + register // 8 * GROUP_BYTES) >> register % 8 * 6 & 63
+
+
+cdef bint _raise_in_bits(uint8_t* text, int register, int value) noexcept nogil:
     """Raise a register of a dense string; return whether it was lower."""
-    cdef uint8_t* at = text + HEAD_BYTES + register * 6 // 8
-    cdef int shift = register * 6 & 7
-    cdef bint is_split = shift > 2
-    cdef int pair = at[0] | (at[1] << 8 if is_split else 0)
-    if (pair >> shift & 63) >= value:
-        return False
-    pair = (pair & ~(63 << shift)) | value << shift
-    at[0] = <uint8_t>pair
-    if is_split:
-        at[1] = <uint8_t>(pair >> 8)
-    return True
+    cdef uint8_t* at = text + HEAD_BYTES + register // 8 * GROUP_BYTES
+    cdef int rise = value - _value_in_bits(text, register)
+    if rise > 0:
+        _put_group(at, _group_at(at) + (<uint64_t>rise << register % 8 * 6))
+    return rise > 0
 
 
-cdef bint _unite(uint8_t* registers, const uint8_t* text, Py_ssize_t size) noexcept nogil:
-    """Raise registers of a byte each to those of a string; False if that is damaged."""
+cdef inline uint64_t _higher(uint64_t ours, uint64_t theirs) noexcept nogil:
+    """Return the higher one of each two registers in two groups."""
+    cdef uint64_t tops = 0x820820820820ULL
+    # The top bit of a register survives the subtraction if our lower five bits are not less than theirs.
+    cdef uint64_t differing = ours ^ theirs, lower_bits_win = (ours | tops) - (theirs & ~tops)
+    cdef uint64_t wins = (lower_bits_win ^ (differing & (ours ^ lower_bits_win))) & tops
+    return theirs ^ (differing & ((wins << 1) - (wins >> 5)))
+
+
+cdef bint _unite(uint8_t* dense, const uint8_t* text, Py_ssize_t size) noexcept nogil:
+    """Raise the registers of a dense string to those of any string; False if that is damaged."""
     cdef const uint8_t* at = text + HEAD_BYTES
     cdef const uint8_t* end = text + size
-    cdef int register = 0, value, length
-    cdef unsigned four
+    cdef int first = 0, register, value, length, position
     if text[ENCODING_AT] == DENSE:
-        for register in range(0, REGISTERS, 4):
-            four = at[0] | at[1] << 8 | at[2] << 16
-            registers[register] = max(registers[register], <uint8_t>(four & 63))
-            registers[register + 1] = max(registers[register + 1], <uint8_t>(four >> 6 & 63))
-            registers[register + 2] = max(registers[register + 2], <uint8_t>(four >> 12 & 63))
-            registers[register + 3] = max(registers[register + 3], <uint8_t>(four >> 18))
-            at += 3
+        for position in range(HEAD_BYTES, DENSE_BYTES, 6):
+            _put_group(dense + position, _higher(_group_at(dense + position), _group_at(text + position)))
         return True
     while at < end:
         value, length = _value_at(at), _length_at(at, end)
-        if register + length > REGISTERS:
+        if first + length > REGISTERS:
             return False
         if value:
-            for register in range(register, register + length):
-                registers[register] = max(registers[register], <uint8_t>value)
-            register += 1
-        else:
-            register += length
+            for register in range(first, first + length):
+                _raise_in_bits(dense, register, value)
+        first += length
         at += 2 if _is_long(at[0]) else 1
-    return register == REGISTERS
+    return first == REGISTERS
+
+
+cdef bytearray _copy_of(const uint8_t* text, Py_ssize_t size):
+    return PyByteArray_FromStringAndSize(<char*>text, size)
+
+
+cdef bytearray _dense_of(const uint8_t* text, Py_ssize_t size):
+    """Return a dense copy of a string; None if that is damaged."""
+    if text[ENCODING_AT] == DENSE:
+        return _copy_of(text, size)
+    cdef bytearray result = _copy_of(NULL, DENSE_BYTES)
+    cdef uint8_t* dense = <uint8_t*>PyByteArray_AS_STRING(result)
+    memcpy(dense, text, HEAD_BYTES)
+    memset(dense + HEAD_BYTES, 0, DENSE_BYTES - HEAD_BYTES)
+    dense[ENCODING_AT] = DENSE
+    return result if _unite(dense, text, size) else None
+
+
+# -- estimates -----------------------------------------------------------------------------------------------------
+
+
+cdef bint _count(int* counts, const uint8_t* text, Py_ssize_t size) noexcept nogil:
+    """Count the registers of each of the 64 values; False if the string is damaged."""
+    cdef const uint8_t* at = text + HEAD_BYTES
+    cdef const uint8_t* end = text + size
+    cdef int total = 0, first, pair
+    cdef uint64_t group
+    cdef uint32_t[4096] pairs
+    memset(counts, 0, 64 * sizeof(int))
+    if text[ENCODING_AT] == DENSE:
+        # Counting pairs halves the increments, and fewer of them wait for the one before.
+        memset(pairs, 0, sizeof(pairs))
+        while at < end:
+            group = _group_at(at)
+            pairs[group & 4095] += 1
+            pairs[group >> 12 & 4095] += 1
+            pairs[group >> 24 & 4095] += 1
+            pairs[group >> 36] += 1
+            at += GROUP_BYTES
+        for first in range(64):
+            total = 0
+            for pair in range(64):
+                counts[pair] += pairs[64 * first + pair]
+                total += pairs[64 * first + pair]
+            counts[first] += total
+        return True
+    while at < end and total <= REGISTERS:
+        counts[_value_at(at)] += _length_at(at, end)
+        total += _length_at(at, end)
+        at += 2 if _is_long(at[0]) else 1
+    return total == REGISTERS
+
+
+cdef double _sigma(double x) noexcept nogil:
+    """Return Ertl's function sigma, the correction for the registers that are zero."""
+    cdef double y = 1, z = x, before = -1
+    if x == 1:
+        return INFINITY
+    while z != before:
+        x *= x
+        before = z
+        z += x * y
+        y += y
+    return z
+
+
+cdef double _tau(double x) noexcept nogil:
+    """Return Ertl's function tau, the correction for the registers that have the highest value."""
+    cdef double y = 1, z = 1 - x, before = -1
+    if x == 0 or x == 1:
+        return 0
+    while z != before:
+        x = sqrt(x)
+        before = z
+        y *= 0.5
+        z -= (1 - x) * (1 - x) * y
+    return z / 3
+
+
+cdef long long _estimate(const int* counts) noexcept nogil:
+    cdef double registers = REGISTERS, z = registers * _tau((registers - counts[<int>LONGEST_RUN]) / registers)
+    cdef int value
+    for value in range(LONGEST_RUN - 1, 0, -1):
+        z = (z + counts[value]) * 0.5
+    z += registers * _sigma(counts[0] / registers)
+    cdef double estimate = ALPHA * registers * registers / z if z else INFINITY
+    if estimate >= -<double>INT64_MIN:
+        return INT64_MIN  # What x86 gives on overflow. Only a forged string has such registers.
+    cdef long long whole = <long long>estimate
+    return whole + (estimate - whole >= 0.5)
 
 
 # -- what Python calls ---------------------------------------------------------------------------------------------
 
 
-cdef class _Text:
-    """A string whose registers rise."""
+cdef bint _is_valid(const uint8_t* text, Py_ssize_t size) noexcept nogil:
+    if size < HEAD_BYTES or memcmp(text, b"HYLL", 4):
+        return False
+    return text[ENCODING_AT] == SPARSE or (text[ENCODING_AT] == DENSE and size == DENSE_BYTES)
 
+
+cdef const uint8_t* _checked(text) except NULL:
+    if not _is_valid(bytes_of(text), len(text)):
+        raise ValueError("not a HyperLogLog")
+    return bytes_of(text)
+
+
+@cython.final
+@cython.no_gc
+cdef class _Text:
+    """A string whose registers rise. A dense one is copied only when the first register does."""
+
+    cdef object original
     cdef bytearray buffer
     cdef uint8_t* text
     cdef Py_ssize_t size
-    cdef Py_ssize_t room
     cdef Py_ssize_t sparse_bytes_max
 
-    def __cinit__(self, text, Py_ssize_t sparse_bytes_max):
-        self.buffer = bytearray(text)
-        self.size = self.room = len(self.buffer)
-        self.sparse_bytes_max = sparse_bytes_max
-        self.text = <uint8_t*>PyByteArray_AS_STRING(self.buffer)
-
-    cdef int resize(self, Py_ssize_t room) except -1:
-        PyByteArray_Resize(self.buffer, room)
-        self.room = room
-        self.text = <uint8_t*>PyByteArray_AS_STRING(self.buffer)
-        return 0
+    cdef void take(self, bytearray buffer) noexcept:
+        self.buffer = buffer
+        self.text = <uint8_t*>PyByteArray_AS_STRING(buffer)
 
     cdef int raise_one(self, int register, int value) except -2:
         """Return 1 if a register was lower, 0 if not, or DAMAGED."""
         cdef int change
+        if self.text[ENCODING_AT] == DENSE and _value_in_bits(self.text, register) >= value:
+            return 0
+        if self.buffer is None:
+            self.take(_copy_of(self.text, self.size))
         if self.text[ENCODING_AT] != DENSE:
-            if self.size + GROWTH_MAX > self.room:
-                self.resize(self.size + self.size // 2 + GROWTH_MAX)
+            if self.size + GROWTH_MAX > len(self.buffer):
+                PyByteArray_Resize(self.buffer, self.size + self.size // 2 + GROWTH_MAX)
+                self.take(self.buffer)
             change = _raise_in_runs(self.text, &self.size, register, value, self.sparse_bytes_max)
             if change != TOO_LARGE:
                 return change
-            if not self.become_dense():
+            dense = _dense_of(self.text, self.size)
+            if dense is None:
                 return DAMAGED
+            self.take(dense)
+            self.size = DENSE_BYTES
         return _raise_in_bits(self.text, register, value)
 
-    cdef bint become_dense(self) except *:
-        cdef uint8_t[REGISTERS] registers
-        cdef int register
-        memset(registers, 0, REGISTERS)
-        if not _unite(registers, self.text, self.size):
-            return False
-        self.resize(DENSE_BYTES)
-        self.size = DENSE_BYTES
-        memset(self.text + HEAD_BYTES, 0, DENSE_BYTES - HEAD_BYTES)
-        self.text[ENCODING_AT] = DENSE
-        for register in range(REGISTERS):
-            if registers[register]:
-                _raise_in_bits(self.text, register, registers[register])
-        return True
-
     cdef bytearray taken(self):
-        """Return the string."""
-        if self.room != self.size:
-            self.resize(self.size)
+        """Return the string, in a new buffer of its size."""
+        if self.buffer is None or len(self.buffer) != self.size:
+            return _copy_of(self.text, self.size)
         return self.buffer
 
 
-def with_elements(text, args, Py_ssize_t first, Py_ssize_t sparse_bytes_max):
-    """Add the arguments from ``first`` on; return the new string and how often a register rose."""
-    cdef _Text raised = _Text(text, sparse_bytes_max)
+cdef _Text _rising(text, Py_ssize_t sparse_bytes_max):
+    cdef _Text raised = _Text.__new__(_Text)
+    raised.text = <uint8_t*>_checked(text)
+    raised.original, raised.size, raised.sparse_bytes_max = text, len(text), sparse_bytes_max
+    return raised
+
+
+def is_valid(text, /):
+    """Return whether the head and the length of a string are those of a HyperLogLog."""
+    return _is_valid(bytes_of(text), len(text))
+
+
+def with_elements(text, args, Py_ssize_t first, Py_ssize_t sparse_bytes_max, /):
+    """Add the arguments from ``first`` on; return the string, a new one if it changed, and how often registers rose."""
+    cdef _Text raised = _rising(text, sparse_bytes_max)
     cdef Py_ssize_t at, changes = 0
     cdef int register, value = 0, change
     cdef bytes element
@@ -263,34 +385,51 @@ def with_elements(text, args, Py_ssize_t first, Py_ssize_t sparse_bytes_max):
         register = _register_of(<const uint8_t*>PyBytes_AS_STRING(element), PyBytes_GET_SIZE(element), &value)
         change = raised.raise_one(register, value)
         if change < 0:
-            return bytearray(text), change
+            return text, change
         changes += change
-    return raised.taken(), changes
+    return raised.taken() if changes else text, changes
 
 
-def with_registers(text, bytes registers, Py_ssize_t sparse_bytes_max):
-    """Return a string whose registers are at least as high as these. It is not damaged."""
-    cdef _Text raised = _Text(text, sparse_bytes_max)
-    cdef const uint8_t* values = <const uint8_t*>PyBytes_AS_STRING(registers)
-    cdef int register
-    for register in range(REGISTERS):
-        if values[register]:
-            raised.raise_one(register, values[register])
+def with_registers(text, dense, Py_ssize_t sparse_bytes_max, /):
+    """Return a string whose registers are at least as high as those of a dense one. It is not damaged."""
+    cdef _Text raised = _rising(text, sparse_bytes_max)
+    cdef const uint8_t* values = _checked(dense)
+    cdef int first, register
+    assert values[ENCODING_AT] == DENSE
+    for first in range(0, REGISTERS, 8):
+        if _group_at(values + HEAD_BYTES + first // 8 * GROUP_BYTES):
+            for register in range(first, first + 8):
+                if _value_in_bits(values, register):
+                    raised.raise_one(register, _value_in_bits(values, register))
     return raised.taken()
 
 
-def united(bytes registers, text):
-    """Return the higher one of each two registers, of which one side is a string; None if that is damaged."""
-    cdef bytes higher = PyBytes_FromStringAndSize(PyBytes_AS_STRING(registers), REGISTERS)
-    return higher if _unite(<uint8_t*>PyBytes_AS_STRING(higher), bytes_of(text), len(text)) else None
+def united(bytearray union, text, /):
+    """Raise a dense string's registers to those of another string and return it; None if the other is damaged.
+
+    Without a union, return a dense copy of the string.
+    """
+    if union is None:
+        return _dense_of(_checked(text), len(text))
+    assert _checked(union)[ENCODING_AT] == DENSE
+    return union if _unite(<uint8_t*>PyByteArray_AS_STRING(union), _checked(text), len(text)) else None
 
 
-def histogram(bytes registers) -> list:
-    """Return how many registers have each value."""
-    cdef const uint8_t* values = <const uint8_t*>PyBytes_AS_STRING(registers)
+def registers_of(text, /):
+    """Return the registers, a byte each; None if the string is damaged."""
+    cdef uint8_t[REGISTERS] values
+    cdef int register
+    dense = _dense_of(_checked(text), len(text))
+    if dense is None:
+        return None
+    for register in range(REGISTERS):
+        values[register] = _value_in_bits(<uint8_t*>PyByteArray_AS_STRING(dense), register)
+    return (<char*>values)[:REGISTERS]
+
+
+def estimate_of(text, /):
+    """Return the estimated cardinality according to the registers; None if the string is damaged."""
     cdef int[64] counts
-    cdef int at
-    memset(counts, 0, sizeof(counts))
-    for at in range(REGISTERS):
-        counts[values[at] & 63] += 1
-    return [counts[at] for at in range(64)]
+    if not _count(counts, _checked(text), len(text)):
+        return None
+    return _estimate(counts)

@@ -6,8 +6,14 @@ from random import Random
 
 import pytest
 
-from kvservice.commands.hyperloglog import registers
-from kvservice.commands.hyperloglog.registers_compiled import histogram, united, with_elements, with_registers
+from kvservice.commands.hyperloglog import estimates, registers
+from kvservice.commands.hyperloglog.registers_compiled import (
+    estimate_of,
+    registers_of,
+    united,
+    with_elements,
+    with_registers,
+)
 from kvservice.protocol.reply import OK, ErrorReply
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
@@ -33,12 +39,13 @@ def test_hyperloglog_is_stored_and_merged_as_in_redis_under_any_sparse_limit(spa
             added, merged = map(bulk_of, redis.send([[b"GET", b"h"], [b"GET", b"merged"]]))
             raised = bytes(with_elements(text, elements, 0, sparse_bytes_max)[0])
             assert raised[registers.HEAD_BYTES :] == added[registers.HEAD_BYTES :]
-            values = united(registers.NO_REGISTERS, raised)
-            assert values is not None
-            assert united(values, text) == united(registers.NO_REGISTERS, merged) == values
-            assert histogram(values) == [values.count(value) for value in range(64)]
-            rebuilt = with_registers(registers.EMPTY, values, sparse_bytes_max)
-            assert united(registers.NO_REGISTERS, rebuilt) == values
+            values, dense = registers_of(raised), united(None, raised)
+            assert dense is not None
+            assert registers_of(merged) == registers_of(dense) == values
+            assert united(dense.copy(), text) == dense
+            assert [b":%d\r\n" % estimate_of(each) for each in (raised, dense)] == redis.send([[b"PFCOUNT", b"h"]] * 2)
+            rebuilt = with_registers(registers.EMPTY, dense, sparse_bytes_max)
+            assert registers_of(rebuilt) == values
             if raised[registers.ENCODING_AT] == registers.SPARSE:
                 assert rebuilt[registers.HEAD_BYTES :] == merged[registers.HEAD_BYTES :]
             text = raised
@@ -49,20 +56,21 @@ def test_sparse_hyperloglog_is_corrupt_unless_its_runs_cover_exactly_all_registe
     rng = Random(1)
     sound = 0
     for _ in range(3000):
-        body = with_elements(registers.EMPTY, elements_of(rng, 20), 0, USUAL_BYTES_MAX)[0]
+        body = bytearray(with_elements(registers.EMPTY, elements_of(rng, 20), 0, USUAL_BYTES_MAX)[0])
         for _ in range(rng.randrange(4)):
             body[rng.randrange(registers.HEAD_BYTES, len(body))] = rng.randrange(256)
         text = bytes(body[: len(body) - rng.choice([0, 0, 1, 2])])
         values = b"".join(bytes([max(value, 0)]) * run for value, run in registers.runs_of(text))
         is_sound = len(values) == registers.REGISTERS
-        assert united(registers.NO_REGISTERS, text) == (values if is_sound else None)
+        assert registers_of(text) == (values if is_sound else None)
+        assert (estimate_of(text) is not None) == is_sound
         elements = elements_of(rng, 3)
         raised, changes = with_elements(text, elements, 0, 60)
         if is_sound:
             alone = with_elements(registers.EMPTY, elements, 0, USUAL_BYTES_MAX)[0]
-            assert united(registers.NO_REGISTERS, raised) == united(values, alone)
+            assert registers_of(raised) == registers_of(united(united(None, text), alone))
         else:
-            assert raised == text if changes < 0 else united(registers.NO_REGISTERS, raised) is None
+            assert raised == text if changes < 0 else registers_of(raised) is None
         sound += is_sound
     assert 0 < sound < 3000
 
@@ -97,6 +105,40 @@ def test_pfcount_does_not_modify_key(ours: InProcess) -> None:
     assert (ours.run(b"GET", b"h"), ours.context.db.changes) == (before, changes)
 
 
+def test_union_of_dense_hyperloglogs_has_the_higher_of_every_two_register_values() -> None:
+    def dense(values: list[int]) -> bytearray:
+        bits = int("".join(f"{value:06b}" for value in reversed(values)), 2)
+        return bytearray(registers.MAGIC + bytes(12) + bits.to_bytes(len(values) * 6 // 8, "little"))
+
+    pairs = [divmod(number % 4096, 64) for number in range(registers.REGISTERS)]
+    Random(2).shuffle(pairs)
+    ours, theirs = map(list, zip(*pairs, strict=True))
+    assert registers_of(dense(ours)) == bytes(ours)
+    assert united(dense(ours), dense(theirs)) == dense([*map(max, pairs)])
+
+
+@pytest.mark.parametrize("count", [200, 5000])
+@pytest.mark.parametrize(
+    "change",
+    ["PFADD h u v w x y z", "PFMERGE h other", "RENAME other h", "SETRANGE h 16 ~~~~~~", "BITFIELD h SET u32 128 -1"],
+)
+def test_pfcount_notices_every_change_of_a_key_that_it_has_counted(ours: InProcess, change: str, count: int) -> None:
+    ours.run(b"PFADD", b"h", *(b"%d" % number for number in range(count)))
+    ours.run(b"PFADD", b"other", *(b"o%d" % number for number in range(count + 50)))
+    before = ours.say("PFCOUNT h")
+    ours.say(change)
+    assert ours.say("PFCOUNT h") == ours.say("PFCOUNT h h") != before
+
+
+def test_kept_estimates_are_reused_and_take_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    kept, text, counted = estimates.Estimates(), united(None, registers.EMPTY), []
+    monkeypatch.setattr(estimates, "estimate_of", lambda text: counted.append(text) or 7)
+    for number in range(1000):
+        assert [kept.fetch(b"%d" % number, text) for _ in range(2)] == [7, 7]
+    assert len(counted) == 1000
+    assert sum(len(each) for each, _ in kept._known.values()) < kept.size_bytes <= estimates.BYTES_MAX
+
+
 def test_pfcount_returns_cardinality_cached_by_redis(ours: InProcess) -> None:
     ours.run(b"SET", b"h", registers.EMPTY[:8] + (77).to_bytes(8, "little") + registers.EMPTY[16:])
     assert ours.run(b"PFCOUNT", b"h") == 77
@@ -116,7 +158,7 @@ def test_pfadd_rejects_corrupt_hyperloglog_and_leaves_it_unchanged(ours: InProce
 
 def test_pfselftest_detects_wrong_estimates(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
     assert ours.run(b"PFSELFTEST") == OK
-    monkeypatch.setattr("kvservice.commands.hyperloglog.hyperloglog.estimated", lambda counts: counts[1])
+    monkeypatch.setattr("kvservice.commands.hyperloglog.hyperloglog.estimate_of", lambda text: estimate_of(text) // 2)
     reply = ours.run(b"PFSELFTEST")
     assert isinstance(reply, ErrorReply)
     assert reply.text.startswith(b"ERR TESTFAILED")
