@@ -1,7 +1,7 @@
 """Bit commands: strings as arrays of bits, the first bit being the highest of the first byte.
 
-Guarantees: the work on a long string is done by C code of the interpreter (integers, ``translate``, ``lstrip``), not by
-a loop over its bits or bytes. It pauses between pieces of the string.
+Guarantees: the work on a long string is done by compiled code, not by a Python loop over its bits or bytes.
+It pauses between pieces of the string.
 Reference: the Redis command pages of the bitmap group. BITFIELD is in ``bitfield``.
 """
 
@@ -28,6 +28,7 @@ from kvservice.state_machine.context import Context
 OPERATIONS: Final = (b"AND", b"OR", b"XOR")
 OF_FIRST_AND_OTHERS: Final = (b"DIFF", b"DIFF1", b"ANDOR")
 """The operations that combine the first string with the OR of the others."""
+NEWER_OPERATIONS: Final = (*OF_FIRST_AND_OTHERS, b"ONE")
 COMBINED_BYTES_MAX: Final = 1024 * 1024 * 1024
 """The most that BITOP reads, counting each string as often as it is named: half a second on a busy machine."""
 BAD_BIT: Final = "bit is not an integer or out of range"
@@ -61,18 +62,17 @@ def setbit(ctx: Context, args: Args) -> Reply:
     value = current_string(ctx, key)
     is_longer = byte >= len(raw_of(value))
     buffer = writable_bits(ctx, key, value, byte + 1)
-    was_set = buffer[byte] & mask
-    if bit:
-        buffer[byte] |= mask
-    else:
-        buffer[byte] &= ~mask & 255
-    if bool(was_set) == bool(bit) and not is_longer:
+    old = buffer[byte]
+    new = old | mask if bit else old & ~mask
+    if new != old:
+        buffer[byte] = new
+    elif not is_longer:
         return bit
     ctx.db.count_changes(1)
     ctx.db.signal_modified(key)
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"setbit", key)
-    return 1 if was_set else 0
+    return 1 if old & mask else 0
 
 
 @command("getbit key:0 offset:integer", "readonly fast", keys="RO access", since="2.2.0")
@@ -98,9 +98,12 @@ def bit_range(first: int, last: int, size_bytes: int, by_bits: bool) -> tuple[in
     The range is empty if the second is not after the first.
     """
     size = size_bytes * 8 if by_bits else size_bytes
-    first = max(first + size, 0) if first < 0 else first
-    last = max(last + size, 0) if last < 0 else last
-    last = min(last, size - 1)
+    if first < 0:
+        first = first + size if first > -size else 0
+    if last < 0:
+        last = last + size if last > -size else 0
+    if last >= size:
+        last = size - 1
     return (first, last + 1) if by_bits else (first * 8, (last + 1) * 8)
 
 
@@ -123,11 +126,17 @@ def bitcount(ctx: Context, args: Args) -> Reply:
     start, stop = bit_range(first, last, len(raw), by_bits)
     if stop <= start:
         return 0
-    head, tail, first_byte, end = start & 7, -stop & 7, start >> 3, (stop + 7) >> 3
-    expect_bytes(ctx, end - first_byte)
-    outside = (raw[first_byte] >> (8 - head)).bit_count() + (raw[end - 1] & ((1 << tail) - 1)).bit_count()
-    positions = paced(range(first_byte, end, PIECE_BYTES))
-    return sum([count_ones(raw[position : min(position + PIECE_BYTES, end)]) for position in positions]) - outside
+    first_byte, end = start >> 3, (stop + 7) >> 3
+    if end - first_byte <= PIECE_BYTES:
+        ones = count_ones(raw, first_byte, end)
+    else:
+        expect_bytes(ctx, end - first_byte)
+        ones = 0
+        for position in paced(range(first_byte, end, PIECE_BYTES)):
+            ones += count_ones(raw, position, min(position + PIECE_BYTES, end))
+    if by_bits:
+        ones -= (raw[first_byte] >> 8 - (start & 7)).bit_count() + (raw[end - 1] & (1 << (-stop & 7)) - 1).bit_count()
+    return ones
 
 
 def blot_out(piece: bytearray, index: int, mask: int, bit: int) -> None:
@@ -208,22 +217,26 @@ def bitop(ctx: Context, args: Args) -> Reply:
     Shorter strings are padded with zero bytes. The reply is the length of the result.
     """
     operation = args[1].upper()
-    is_newer = operation in (*OF_FIRST_AND_OTHERS, b"ONE") and ctx.tables.level >= BITOP_HAS_MORE_OPERATIONS
-    if not is_newer and operation not in (*OPERATIONS, b"NOT"):
+    is_newer = operation in NEWER_OPERATIONS and ctx.tables.level >= BITOP_HAS_MORE_OPERATIONS
+    if not is_newer and operation not in OPERATIONS and operation != b"NOT":
         raise RequestError(SYNTAX_ERROR)
     if operation in OF_FIRST_AND_OTHERS and len(args) < 5:
         raise RequestError(f"BITOP {operation.decode()} must be called with at least two source keys.")
     if operation == b"NOT" and len(args) != 4:
         raise RequestError("BITOP NOT must be called with a single source key.")
     sources = [raw_of(read_string(ctx, key)) for key in args[3:]]
-    size = max(map(len, sources))
+    lengths = [*map(len, sources)]
+    size = max(lengths)
     if size == 0:
         dropped(ctx, args[2])
         return 0
-    expect_bytes(ctx, sum(map(len, sources)))
-    pieces = _combined_pieces(operation, sources, size)
+    expect_bytes(ctx, sum(lengths))
     # Redis gives the result the raw encoding at any length.
-    ctx.db.set(args[2], PagedString.of(pieces) if size >= PAGED_FROM else bytearray().join(pieces))
+    if size <= PIECE_BYTES:
+        ctx.db.set(args[2], combined(operation, sources, size))  # type: ignore[arg-type]  # none is paged
+    else:
+        pieces = _combined_pieces(operation, sources, size)
+        ctx.db.set(args[2], PagedString.of(pieces) if size >= PAGED_FROM else bytearray().join(pieces))
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"set", args[2])
     return size
@@ -255,7 +268,9 @@ def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> b
         return bytearray((seen ^ repeated).to_bytes(size, "little"))
     if operation == b"NOT":
         operation, sources = b"XOR", [ONES[:size], sources[0]]
-    result = bytearray(sources[0]).ljust(size, b"\0")
+    result = bytearray(sources[0])
+    if len(result) < size:
+        result = result.ljust(size, b"\0")
     for source in sources[1:]:
         combine_into(result, source, OPERATIONS.index(operation))
     return result

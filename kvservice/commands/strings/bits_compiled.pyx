@@ -1,21 +1,22 @@
-# cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Loops over the bits of strings: BITCOUNT, BITOP, and BITFIELD with very many operations.
+# cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False, binding=False
+"""Loops over the bits of strings: BITCOUNT, BITOP, and the operations of BITFIELD.
 
-bits.py and bitfield.py say what the commands do. The latter runs a short BITFIELD itself, with the same replies.
-
-Leaves to the caller: raising the error for an invalid BITFIELD operation.
+bits.py and bitfield.py have the commands.
 """
 
+cimport cython
 from cpython.bytearray cimport PyByteArray_AS_STRING
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 from kvservice.protocol.integers cimport spells_integer
 from kvservice.keyspace.database_compiled cimport bytes_of
 
+from kvservice.commands.base.arguments import BAD_BIT_OFFSET, NOT_AN_INTEGER, SYNTAX_ERROR
+from kvservice.errors import RequestError
 from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.pausing import each
+from kvservice.keyspace.values import STRING_BYTES_MAX
 
 cdef extern from *:
     """
@@ -52,7 +53,8 @@ cdef enum:
     SATURATE
     REFUSE
 
-cdef long long OFFSET_MAX = (512 << 20) * 8 - 1
+cdef long long OFFSET_MAX = STRING_BYTES_MAX * 8 - 1
+BAD_TYPE = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
 
 cdef struct Operation:
     int word
@@ -63,102 +65,133 @@ cdef struct Operation:
     long long operand
 
 
-def count_ones(source) -> int:
-    """Return how many bits are set."""
-    return redan_ones(bytes_of(source), len(source))
+def count_ones(source, Py_ssize_t start, Py_ssize_t stop, /):
+    """Return how many bits are set in a range of bytes."""
+    if type(source) is PagedString:
+        source, start, stop = source[start:stop], 0, stop - start
+    stop = min(stop, len(source))
+    return redan_ones(bytes_of(source) + start, stop - start) if 0 <= start < stop else 0
 
 
-def combine_into(bytearray result, source, int operation) -> None:
+cdef inline void _combine(uint8_t* out, const uint8_t* text, Py_ssize_t size, int operation) noexcept nogil:
+    """Combine up to 32 bytes. With constant arguments, the compiler makes a few vector instructions of it."""
+    cdef uint8_t[32] theirs
+    cdef Py_ssize_t at
+    memcpy(theirs, text, size)
+    for at in range(size):
+        if operation == 0:
+            out[at] &= theirs[at]
+        elif operation == 1:
+            out[at] |= theirs[at]
+        else:
+            out[at] ^= theirs[at]
+
+
+def combine_into(bytearray result not None, source, int operation, /):
     """Combine a string with what the result has: AND 0, OR 1, XOR 2. A shorter one is padded with zeros."""
     cdef uint8_t* out = <uint8_t*>PyByteArray_AS_STRING(result)
-    cdef Py_ssize_t at = 0, size = len(result), shared = min(size, len(source))
+    cdef Py_ssize_t at, size = len(result), shared = min(size, len(source)), rest = shared % 32
     cdef const uint8_t* text = bytes_of(source)
-    cdef uint64_t ours, theirs
-    while at + 8 <= shared:
-        memcpy(&ours, out + at, 8)
-        memcpy(&theirs, text + at, 8)
-        ours = ours & theirs if operation == 0 else ours | theirs if operation == 1 else ours ^ theirs
-        memcpy(out + at, &ours, 8)
-        at += 8
-    while at < shared:
-        out[at] = out[at] & text[at] if operation == 0 else out[at] | text[at] if operation == 1 else out[at] ^ text[at]
-        at += 1
+    for at in range(0, shared - rest, 32):
+        if operation == 0:
+            _combine(out + at, text + at, 32, 0)
+        elif operation == 1:
+            _combine(out + at, text + at, 32, 1)
+        else:
+            _combine(out + at, text + at, 32, 2)
+    _combine(out + shared - rest, text + shared - rest, rest, operation)
     if operation == 0:
         memset(out + shared, 0, size - shared)
 
 
+cdef bint _is_word(word, const char* upper) except -1:
+    """Return whether an argument is a word of letters, in any case."""
+    cdef const char* text = word
+    cdef Py_ssize_t at = 0
+    # The zero byte after the argument is no letter.
+    while upper[at] and text[at] & ~32 == upper[at]:
+        at += 1
+    return not upper[at] and at == len(word)
+
+
+cdef int _read_place(Operation* operation, kind, offset) except -1:
+    """Parse the type and the offset of an integer."""
+    cdef const char* text = kind
+    cdef long long bits = 0
+    operation.is_signed = text[0] == c"i"
+    if (operation.is_signed or text[0] == c"u") and not spells_integer(text + 1, len(kind) - 1, &bits):
+        bits = 0
+    if not 1 <= bits <= 63 + operation.is_signed:
+        raise RequestError(BAD_TYPE)
+    operation.bits = <int>bits
+    text = offset
+    cdef bint in_steps = text[0] == c"#"
+    cdef long long step = bits if in_steps else 1
+    if (
+        not spells_integer(text + in_steps, len(offset) - in_steps, &operation.offset)
+        or not 0 <= operation.offset <= OFFSET_MAX // step
+    ):
+        raise RequestError(BAD_BIT_OFFSET)
+    operation.offset *= step
+    return 0
+
+
+cdef int _overflow_of(word) except -1:
+    if _is_word(word, b"WRAP"):
+        return WRAP
+    if _is_word(word, b"SAT"):
+        return SATURATE
+    if _is_word(word, b"FAIL"):
+        return REFUSE
+    raise RequestError("Invalid OVERFLOW type specified")
+
+
+@cython.final
 cdef class Operations:
-    """The operations of a BITFIELD, read from its arguments."""
+    """The operations of a BITFIELD, read from its arguments. Raise RequestError."""
 
     cdef Operation* _operations
     cdef readonly Py_ssize_t count
-    cdef readonly long long bits_min
+    cdef readonly long long bytes_min
     """Where the last integer ends that may be stored; 0 if all only read."""
-    cdef readonly Py_ssize_t wrong_at
-    """Index of the first argument of an operation that the caller must check; 0 if there is none."""
 
-    def __cinit__(self, list args):
+    def __cinit__(self, args, /):
         cdef Py_ssize_t position = 2, size = len(args)
         cdef int overflow = WRAP
         cdef Operation* operation
-        cdef bytes text
-        cdef long long bits
         self._operations = <Operation*>malloc((size // 2 + 1) * sizeof(Operation))
         if self._operations == NULL:
             raise MemoryError
         while position < size:
-            self.wrong_at = position
-            word = args[position].upper()
-            if word == b"OVERFLOW" and position + 1 < size:
-                kind = args[position + 1].upper()
-                if kind not in (b"WRAP", b"SAT", b"FAIL"):
-                    return
-                overflow = WRAP if kind == b"WRAP" else SATURATE if kind == b"SAT" else REFUSE
+            word, operation = args[position], &self._operations[self.count]
+            if position + 1 < size and _is_word(word, b"OVERFLOW"):
+                overflow = _overflow_of(args[position + 1])
                 position += 2
                 continue
-            operation = &self._operations[self.count]
-            if word == b"GET" and position + 2 < size:
+            if position + 2 < size and _is_word(word, b"GET"):
                 operation.word = READ
-                operation.operand = 0
-            elif (word == b"SET" or word == b"INCRBY") and position + 3 < size:
-                operation.word = STORE if word == b"SET" else ADD
-                text = args[position + 3]
-                if not spells_integer(text, PyBytes_GET_SIZE(text), &operation.operand):
-                    return
+            elif position + 3 < size and _is_word(word, b"SET"):
+                operation.word = STORE
+            elif position + 3 < size and _is_word(word, b"INCRBY"):
+                operation.word = ADD
             else:
-                return
-            text = args[position + 1]
-            operation.is_signed = text[:1] == b"i"
-            if not operation.is_signed and text[:1] != b"u":
-                return
-            if not spells_integer(PyBytes_AS_STRING(text) + 1, PyBytes_GET_SIZE(text) - 1, &bits):
-                return
-            if not 1 <= bits <= (64 if operation.is_signed else 63):
-                return
-            operation.bits = <int>bits
-            text = args[position + 2]
-            if text[:1] == b"#":
-                if not spells_integer(PyBytes_AS_STRING(text) + 1, PyBytes_GET_SIZE(text) - 1, &operation.offset):
-                    return
-                if not 0 <= operation.offset <= OFFSET_MAX:
-                    return
-                operation.offset *= bits
-            elif not spells_integer(text, PyBytes_GET_SIZE(text), &operation.offset):
-                return
-            if not 0 <= operation.offset <= OFFSET_MAX:
-                return
+                raise RequestError(SYNTAX_ERROR)
+            _read_place(operation, args[position + 1], args[position + 2])
+            position += 3
             if operation.word != READ:
-                self.bits_min = max(self.bits_min, operation.offset + bits)
+                word = args[position]
+                if not spells_integer(word, len(word), &operation.operand):
+                    raise RequestError(NOT_AN_INTEGER)
+                self.bytes_min = max(self.bytes_min, (operation.offset + operation.bits + 7) >> 3)
+                position += 1
             operation.overflow = overflow
             self.count += 1
-            position += 3 if operation.word == READ else 4
-        self.wrong_at = 0
 
     def __dealloc__(self):
         free(self._operations)
 
-    def run(self, text, bint is_longer):
-        """Run all on a string, which has room for those that write; return the replies and how many integers have changed."""
+    def run(self, text, bint is_longer, /):
+        """Run all on a string of ``bytes_min`` or more; return the replies and how many integers have changed."""
         cdef Py_ssize_t at, first
         cdef Operation operation
         cdef long long changes = 0, before
@@ -189,9 +222,11 @@ cdef object _run(uint8_t* raw, Py_ssize_t size, const Operation* operation, bint
     if operation.word == ADD:
         wanted = old + operation.operand
     elif not operation.is_signed:
+        # Redis takes the operand of an unsigned SET for unsigned, so that -1 is too large and not too small.
         wanted = <uint64_t>operation.operand
     else:
         wanted = operation.operand
+        # If the distance to the highest number does not fit in 64 bits, Redis finds the operand too large as well.
         if operation.bits < 64 and highest - wanted > <redan_wide>0x7FFFFFFFFFFFFFFF:
             wanted += <redan_wide>1 << 64
     if not lowest <= wanted <= highest:
@@ -204,6 +239,7 @@ cdef object _run(uint8_t* raw, Py_ssize_t size, const Operation* operation, bint
             if wanted > highest:
                 wanted -= span
     _set_field(raw, operation, <uint64_t>wanted)
+    # As in Redis, every stored integer counts as a change if the string grew.
     changes[0] += is_longer or wanted != old
     return <int64_t>(wanted if operation.word == ADD else old)
 

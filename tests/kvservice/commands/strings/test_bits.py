@@ -9,14 +9,14 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvservice.commands.strings import bitfield
-from kvservice.commands.strings.bitfield import Width, field_at, set_field
 from kvservice.commands.strings.bits import PIECE_BYTES, check_bitop, combined, first_bit
+from kvservice.commands.strings.bits_compiled import Operations
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import STRING_BYTES_MAX
 from kvservice.protocol.reply import ErrorReply
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
+from tests.harness.resp2 import encode_reply
 
 EDGES = [0, 1, 7, 8, 9, 8 * PIECE_BYTES - 1, 8 * PIECE_BYTES, 8 * PIECE_BYTES + 1, 16 * PIECE_BYTES - 3]
 
@@ -24,7 +24,7 @@ EDGES = [0, 1, 7, 8, 9, 8 * PIECE_BYTES - 1, 8 * PIECE_BYTES, 8 * PIECE_BYTES + 
 def some_operations(rng: random.Random) -> list[bytes]:
     """Return arguments of BITFIELD, now and then a wrong one."""
     words: list[bytes] = []
-    for _ in range(rng.randrange(5, 40)):
+    for _ in range(rng.randrange(1, 40)):
         sign, bits = rng.choice([(b"i", rng.randint(1, 64)), (b"u", rng.randint(1, 63))])
         kind = b"%b%d" % (sign, bits)
         place = b"%b%d" % (rng.choice([b"", b"#"]), rng.randrange(300 if rng.random() < 0.9 else 9000))
@@ -42,20 +42,12 @@ def some_operations(rng: random.Random) -> list[bytes]:
     return words
 
 
-def test_bitfield_in_c_extension_matches_python_version(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_random_bitfields_match_redis(ours: InProcess, oracle: Oracle) -> None:
     rng = random.Random(3)
     for turn in range(600):
-        words = some_operations(rng)
         name = rng.choice([b"BITFIELD", b"BITFIELD", b"BITFIELD_RO"])
-        results = []
-        for least in (0, 1 << 30):
-            monkeypatch.setattr(bitfield, "COMPILED_ARGUMENTS_MIN", least)
-            ours.flush()
-            ours.run(b"SET", b"k", random.Random(turn).randbytes(turn % 50))
-            changes = ours.databases[0].changes
-            reply = ours.run(name, b"k", *words)
-            results.append((reply, ours.run(b"GET", b"k"), ours.databases[0].changes - changes))
-        assert results[0] == results[1], words
+        commands = [[b"SET", b"k", rng.randbytes(turn % 50)], [name, b"k", *some_operations(rng)], [b"GET", b"k"]]
+        assert [encode_reply(ours.run(*command)) for command in commands] == oracle.send(commands), commands[1]
 
 
 def test_bitop_rejects_sources_larger_than_1_gib_in_total() -> None:
@@ -124,17 +116,16 @@ def test_getbit_returns_bits_written_by_setbit(ours: InProcess, changes: list[tu
     assert ours.say("BITCOUNT k") == sum(model.values())
 
 
-@given(st.booleans(), st.integers(1, 64), st.integers(0, 200), st.integers(-(1 << 70), 1 << 70))
+@given(st.booleans(), st.integers(1, 64), st.integers(0, 200), st.integers(-(1 << 63), (1 << 63) - 1))
 def test_bitfield_set_round_trips_and_leaves_neighbouring_bits_unchanged(
     signed: bool, bits: int, offset: int, number: int
 ) -> None:
-    width = Width(signed, bits)
+    bits = bits if signed else min(bits, 63)
+    kind, lowest = f"{'i' if signed else 'u'}{bits} {offset}", -(1 << (bits - 1)) if signed else 0
     raw = random.Random(offset).randbytes(40)
     buffer = bytearray(raw)
-    set_field(buffer, offset, width, number)
-    assert field_at(buffer, offset, width) == width.wrapped(number)
-    assert (width.wrapped(number) - number) % (1 << bits) == 0
-    assert width.lowest <= width.wrapped(number) <= width.highest
+    (_, stored), _ = Operations(f"BITFIELD k SET {kind} {number} GET {kind}".encode().split()).run(buffer, False)
+    assert stored == (number - lowest) % (1 << bits) + lowest
     before, after = bits_of(raw), bits_of(bytes(buffer))
     assert before[:offset] == after[:offset]
     assert before[offset + bits :] == after[offset + bits :]
