@@ -18,7 +18,7 @@ import numpy as np
 from pyroaring import BitMap
 
 from kvservice.errors import SearchError
-from kvservice.keyspace.globe import DEGREE, EARTH_RADIUS_M, QUICK, distance_m
+from kvservice.keyspace.globe import DEGREE, EARTH_RADIUS_M, distance_m
 from kvservice.keyspace.pausing import each
 from kvservice.search import vectors
 from kvservice.search.content import Index, unpack
@@ -424,7 +424,7 @@ class Column:
             coordinates = numbers_in(cell)
             for at in range(0, len(coordinates), 2):
                 self._work.spend(UNITS_PER_PLACE)
-                if distance_m(longitude, latitude, coordinates[at], coordinates[at + 1], QUICK) <= radius_m:
+                if distance_m(longitude, latitude, coordinates[at], coordinates[at + 1]) <= radius_m:
                     return True
             return False
 

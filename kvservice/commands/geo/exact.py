@@ -1,7 +1,7 @@
 """Correctly rounded sine, cosine and arcsine, computed with integers so that they are equal on every machine.
 
 The functions of ``math`` differ in their last bit between C libraries and processors. A command that stores a result
-must not use them, or the replicas would diverge. These take some microseconds, so read-only searches use ``math``.
+must not use them, or the replicas would diverge. These take some microseconds, so read-only searches do without.
 
 Guarantees: the double that is nearest to the true value, for angles up to pi. Current C libraries nearly always return
 the same.
@@ -37,6 +37,10 @@ def arcsine(value: float) -> float:
     near = _fixed(math.asin(value))
     # One step of Newton's method doubles the number of right digits.
     return (near + (_fixed(value) - _sine(near)) * _ONE // _cosine(near)) / _ONE
+
+
+EXACT: Final = (sine, cosine, arcsine)
+"""What the functions of keyspace/globe take."""
 
 
 def _fixed(number: float) -> int:

@@ -1,7 +1,7 @@
 """GEOADD, GEOPOS, GEOHASH and GEODIST.
 
-A geospatial index is a sorted set whose scores are geohashes (``grid``), so ZREM, ZCARD and the other sorted set
-commands work on it too.
+A geospatial index is a sorted set whose scores are geohashes (keyspace/globe), so ZREM, ZCARD and the other sorted
+set commands work on it too.
 
 Guarantees: errors are raised before anything has changed.
 Reference: the Redis command pages of the geo group. Searches are in ``searching``.
@@ -15,11 +15,10 @@ from kvservice.commands.base.arguments import SYNTAX_ERROR
 from kvservice.commands.base.collections import read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import of_named
-from kvservice.commands.geo.grid import geohash_of, place_of, score_of
 from kvservice.commands.sorted_sets.members import scores_of, zadd
 from kvservice.commands.sorted_sets.scores import score_of as number_of
 from kvservice.errors import RequestError
-from kvservice.keyspace.globe import LATITUDE_MAX, LONGITUDE_MAX, QUICK, UNITS_M, distance_m
+from kvservice.keyspace.globe import LATITUDE_MAX, LONGITUDE_MAX, UNITS_M, distance_m, geohash_of, place_of, score_of
 from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import NULL_ARRAY, Coordinate, Reply
 from kvservice.protocol.table import Args
@@ -27,6 +26,7 @@ from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
 
 ADDING: Final = frozenset({b"NX", b"XX", b"CH"})
+DISTANCE_SCALE: Final = 10_000
 _OF_NAMED: Final = "O(N) where N is the number of members named"
 
 command = CommandGroup("geo")
@@ -55,7 +55,7 @@ def position_reply(place: tuple[float, float]) -> Reply:
 
 def distance_reply(distance: float) -> bytes:
     """Return a distance as a reply: a string with four decimals, also in RESP3."""
-    return b"%d.%04d" % divmod(round(distance * 10_000), 10_000)
+    return b"%d.%04d" % divmod(round(distance * DISTANCE_SCALE), DISTANCE_SCALE)
 
 
 @command(
@@ -68,13 +68,12 @@ def geoadd(ctx: Context, args: Args) -> Reply:
     first = 2
     while first < len(args) and args[first].upper() in ADDING:
         first += 1
-    words = set(map(bytes.upper, args[2:first]))
-    if (len(args) - first) % 3 or {b"NX", b"XX"} <= words:
+    if (len(args) - first) % 3 or (first > 3 and {b"NX", b"XX"} <= set(map(bytes.upper, args[2:first]))):
         raise RequestError(SYNTAX_ERROR)
-    pairs: list[bytes] = []
+    scored = [b"ZADD", *args[1:first]]
     for at in each(range(first, len(args), 3)):
-        pairs += b"%d" % score_of(*place_in(args[at], args[at + 1])), args[at + 2]
-    return zadd(ctx, [b"ZADD", *args[1:first], *pairs])
+        scored += b"%d" % score_of(*place_in(args[at], args[at + 1])), args[at + 2]
+    return zadd(ctx, scored)
 
 
 @command(
@@ -109,7 +108,7 @@ def geodist(ctx: Context, args: Args) -> Reply:
     if len(args) > 5:
         raise RequestError(SYNTAX_ERROR)
     unit_m = unit_in(args[4]) if len(args) == 5 else 1.0
-    one, other = scores_of(read(ctx, args[1], SortedSet) or SortedSet(), args[2:4])
-    if one is None or other is None:
+    members = read(ctx, args[1], SortedSet)
+    if members is None or (one := members.get(args[2])) is None or (other := members.get(args[3])) is None:
         return None
-    return distance_reply(distance_m(*place_of(one), *place_of(other), QUICK) / unit_m)
+    return distance_reply(distance_m(*place_of(one), *place_of(other)) / unit_m)

@@ -1,6 +1,6 @@
 """GEOSEARCH, GEOSEARCHSTORE and the GEORADIUS commands: find the members in a circle or a box.
 
-Only the score ranges that can contain such members are scanned (``grid``).
+Only the score ranges that can contain such members are scanned (keyspace/globe).
 
 Guarantees: errors are raised before anything has changed, in the same order as in Redis. Write commands find the same
 members on every machine; GEORADIUS counts as a write even without STORE.
@@ -10,7 +10,7 @@ Reference: the Redis command pages of GEOSEARCH, GEOSEARCHSTORE and GEORADIUS.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, islice
+from itertools import chain, islice, pairwise
 from operator import itemgetter
 from typing import Final
 
@@ -19,14 +19,13 @@ from kvservice.commands.base.collections import read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of
 from kvservice.commands.base.sliced_sort import Merger
-from kvservice.commands.geo.grid import Found, place_of, ranges_around
-from kvservice.commands.geo.grid_compiled import found_in
-from kvservice.commands.geo.places import distance_reply, place_in, position_reply, unit_in
-from kvservice.commands.geo.shapes import EXACT, Shape, box, circle
+from kvservice.commands.geo.exact import EXACT
+from kvservice.commands.geo.places import DISTANCE_SCALE, distance_reply, place_in, position_reply, unit_in
+from kvservice.commands.geo.shapes import Shape, box, circle
 from kvservice.commands.sorted_sets.encodings import gathered, store
 from kvservice.commands.sorted_sets.scores import score_of as number_of
 from kvservice.errors import RequestError
-from kvservice.keyspace.globe import QUICK
+from kvservice.keyspace.globe import found_in, place_of, ranges_around
 from kvservice.keyspace.pausing import paced
 from kvservice.protocol.long_reply import Pieces
 from kvservice.protocol.reply import Reply
@@ -34,10 +33,16 @@ from kvservice.protocol.table import Args, Handler, KeysAfter
 from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
 
+Found = tuple[float, bytes, float, tuple[float, float]]
+"""A search result: distance from the centre in metres, member, score, and (longitude, latitude)."""
+
 PIECE: Final = 256
 """Members are read from the sorted set in pieces of this size, because ANY may end the search early."""
 MARGIN: Final = 1 + 1e-7
-"""A shape is enlarged by this factor so that the rounding of ``math`` cannot exclude a member inside it."""
+"""A shape is enlarged by this factor so that the rounding of the C library cannot exclude a member inside it."""
+TOLERANCE: Final = 1e-12
+"""Up to ``PRECISE_M``, distances by the C library differ from the exact ones by a thousandth of this share at most."""
+PRECISE_M: Final = 10_000_000
 _AROUND: Final = "O(N+log(M)) where N is the number of members near the shape and M that of all"
 
 command = CommandGroup("geo")
@@ -166,10 +171,10 @@ class _GeosearchQuery(_Query):
         return super()._take_rare(word, args, first)
 
 
-def _ranks_around(members: SortedSet, shape: Shape, is_exact: bool) -> Iterator[range]:
-    """Yield the ranks of the members that may lie in a shape."""
-    for first, last in ranges_around(shape, EXACT if is_exact else QUICK):
-        yield range(members.below(first), members.below(last))
+def _ranks_around(members: SortedSet, shape: Shape, is_exact: bool) -> list[range]:
+    """Return the ranks of the members that may lie in a shape."""
+    below = members.below
+    return [range(below(first), below(last)) for first, last in ranges_around(shape, EXACT if is_exact else None)]
 
 
 def _inside(members: SortedSet, shape: Shape, near: Iterable[range], is_exact: bool) -> Iterator[list[Found]]:
@@ -178,15 +183,7 @@ def _inside(members: SortedSet, shape: Shape, near: Iterable[range], is_exact: b
     for ranks in near:
         for rank in ranks[::PIECE]:
             found = found_in(around, members.range(rank, min(PIECE, ranks.stop - rank)))
-            yield list(_exactly(shape, found)) if is_exact else found
-
-
-def _exactly(shape: Shape, found: list[Found]) -> Iterator[Found]:
-    """Yield the members that lie in a shape according to the exact functions, with their exact distances."""
-    for _, member, score, place in found:
-        distance_m = shape.distance_m(*place, EXACT)
-        if distance_m is not None:
-            yield distance_m, member, score, place
+            yield found_in(shape, [each[1:3] for each in found], EXACT) if is_exact else found
 
 
 def _found(pieces: Iterator[list[Found]], query: _Query) -> Sequence[Found]:
@@ -196,6 +193,30 @@ def _found(pieces: Iterator[list[Found]], query: _Query) -> Sequence[Found]:
     if query.is_sorted:
         found.sort(key=itemgetter(0), reverse=bool(query.from_farthest))
     return found[: query.count] if query.count else found
+
+
+def _found_if_certain(members: SortedSet, shape: Shape, near: list[range], query: _Query) -> Sequence[Found] | None:
+    """Search as a write, but without the exact functions, which take ten times as long.
+
+    Return None if they might change which members are found, their order, or a distance that is shown or stored.
+    """
+    if shape.is_box or shape.reach_m > PRECISE_M or query.stores_distances or b"ANY" in query.words:
+        return None
+    found = [*chain.from_iterable(_inside(members, shape.scaled(1 + TOLERANCE), near, is_exact=False))]
+    if query.is_sorted:
+        found.sort(key=itemgetter(0), reverse=bool(query.from_farthest))
+        for one, other in pairwise(found[: query.count + 1] if query.count else found):
+            if abs(one[0] - other[0]) <= one[0] * TOLERANCE and one[2] != other[2]:
+                return None
+        found = found[: query.count or None]
+    if found and max(map(itemgetter(0), found)) > shape.reach_m * (1 - TOLERANCE):
+        return None
+    if b"WITHDIST" in query.words:
+        for each in found:
+            digits = each[0] / query.unit_m * DISTANCE_SCALE
+            if abs(digits % 1 - 0.5) <= digits * TOLERANCE:
+                return None
+    return found
 
 
 def _found_in_pieces(pieces: Iterator[list[Found]], query: _Query, merger: Merger) -> Iterator[list[Found]]:
@@ -216,7 +237,7 @@ def _found_later(members: SortedSet, near: Iterable[range], query: _Query) -> Re
 
     def pieces_of(copy: SortedSet) -> Pieces:
         for piece in _found_in_pieces(_inside(copy, query.shape(), near, is_exact=False), query, merger):
-            yield [_match_reply(each, query) for each in piece]
+            yield _replies(piece, query)
 
     reply = later(list, members, pieces_of)
     reply.copies.append(merger)
@@ -229,17 +250,17 @@ def _answer(ctx: Context, members: SortedSet | None, query: _Query) -> Reply:
     if members is None:
         return _settled(ctx, [], query)
     shape = query.shape()
-    near: Iterable[range] = _ranks_around(members, shape, query.is_write)
+    near = _ranks_around(members, shape, query.is_write)
     looked_at = 0
     if len(members) >= LONG_FROM and not (b"ANY" in query.words and query.count < LONG_FROM):
-        near = list(near)
         looked_at = sum(map(len, near))
     if not query.is_write and is_long_part(looked_at, len(members)):
         return _found_later(members, near, query)
     ctx.expect(looked_at)
     inside = _inside(members, shape, near, query.is_write)
     if looked_at < LONG_FROM:
-        return _settled(ctx, [_found(inside, query)], query)
+        found = _found_if_certain(members, shape, near, query) if query.is_write else None
+        return _settled(ctx, [_found(inside, query) if found is None else found], query)
     merger = Merger()
     reply = _settled(ctx, paced(_found_in_pieces(inside, query, merger)), query)
     free(merger)
@@ -249,7 +270,7 @@ def _answer(ctx: Context, members: SortedSet | None, query: _Query) -> Reply:
 def _settled(ctx: Context, parts: Iterable[Sequence[Found]], query: _Query) -> Reply:
     """Return the result as a reply, or store it."""
     if query.store_key is None:
-        return [_match_reply(each, query) for found in parts for each in found]
+        return [reply for found in parts for reply in _replies(found, query)]
     scored = (
         [
             (member, distance_m / query.unit_m if query.stores_distances else score)
@@ -261,19 +282,17 @@ def _settled(ctx: Context, parts: Iterable[Sequence[Found]], query: _Query) -> R
     return store(ctx, query.store_key, gathered(scored), event)
 
 
-def _match_reply(found: Found, query: _Query) -> Reply:
-    """Return the reply for one member, with the details that the WITH… options ask for."""
-    distance_m, member, score, place = found
-    if not query.words - {b"ANY"}:
-        return member
-    reply: list[Reply] = [member]
-    if b"WITHDIST" in query.words:
-        reply.append(distance_reply(distance_m / query.unit_m))
-    if b"WITHHASH" in query.words:
-        reply.append(int(score))
-    if b"WITHCOORD" in query.words:
-        reply.append(position_reply(place))
-    return reply
+def _replies(found: Sequence[Found], query: _Query) -> list[Reply]:
+    """Return the reply for each member, with the details that the WITH… options ask for."""
+    words, unit_m = query.words, query.unit_m
+    columns: list[list[Reply]] = [[each[1] for each in found]]
+    if b"WITHDIST" in words:
+        columns.append([distance_reply(each[0] / unit_m) for each in found])
+    if b"WITHHASH" in words:
+        columns.append([int(each[2]) for each in found])
+    if b"WITHCOORD" in words:
+        columns.append([position_reply(each[3]) for each in found])
+    return [*map(list, zip(*columns, strict=True))] if len(columns) > 1 else columns[0]
 
 
 @command(

@@ -1,26 +1,9 @@
-"""Circles and boxes on the globe.
-
-Guarantees: distances and borders are those of Redis 7.2, which treats the earth as a sphere.
-Leaves to the caller: choosing the trigonometric functions. Commands that store their results need the exact ones.
-Reference: Redis ``geohash_helper.c``.
-"""
+"""Circles and boxes on the globe."""
 
 from __future__ import annotations
 
 import math
-from typing import Final, NamedTuple
-
-from kvservice.commands.geo import exact
-from kvservice.keyspace import globe
-from kvservice.keyspace.globe import Functions, distance_between_rows, distance_m
-
-# For grid_compiled.
-DEGREE: Final = globe.DEGREE
-EARTH_RADIUS_M: Final = globe.EARTH_RADIUS_M
-LATITUDE_MAX: Final = globe.LATITUDE_MAX
-LONGITUDE_MAX: Final = globe.LONGITUDE_MAX
-
-EXACT: Final = Functions(exact.sine, exact.cosine, exact.arcsine)
+from typing import NamedTuple
 
 
 class Shape(NamedTuple):
@@ -42,17 +25,6 @@ class Shape(NamedTuple):
             half_height_m=self.half_height_m * factor,
             reach_m=self.reach_m * factor,
         )
-
-    def distance_m(self, longitude: float, latitude: float, functions: Functions) -> float | None:
-        """Return the distance of a position from the centre; None if it lies outside the shape."""
-        if self.is_box:
-            if distance_between_rows(latitude, self.latitude) > self.half_height_m:
-                return None
-            if distance_m(longitude, latitude, self.longitude, latitude, functions) > self.half_width_m:
-                return None
-            return distance_m(self.longitude, self.latitude, longitude, latitude, functions)
-        distance = distance_m(self.longitude, self.latitude, longitude, latitude, functions)
-        return None if distance > self.reach_m else distance
 
 
 def circle(longitude: float, latitude: float, radius_m: float) -> Shape:
