@@ -16,6 +16,7 @@ from functools import partial
 from time import monotonic
 
 from kvservice.dispatch.admission.admitter import Admitter
+from kvservice.dispatch.admission.shortcuts import Shortcuts
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.drain import Drain
@@ -161,6 +162,9 @@ class ReplicaParts:
         self.pubsub = PubSub(config, machine, status, ids, timers, client)
         self.monitors = Monitors(table, machine.context, timers.soon)
         self.tracking = Tracking(runner, holds, self.this_node.sessions, timers.soon)
+        self.shortcuts = Shortcuts(
+            machine, self.this_node, status, router, pauses, self.room, self.reserved_memory, self.monitors.readers
+        )
         self.admitter = Admitter(
             machine,
             self.this_node,
@@ -170,7 +174,7 @@ class ReplicaParts:
             router,
             self.dispatcher,
             read_modes,
-            pauses,
+            self.shortcuts,
             self.room,
             self.reserved_memory,
             self.divergence,

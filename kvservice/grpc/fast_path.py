@@ -124,7 +124,7 @@ class CallBatch(IndexedSession[None]):
         if self._fast_path.router.is_forwarding:
             self.watch_clients()
         self.waiting.append((len(self._batch.calls), None))
-        self._connections.submit(self, self._batch.commands, None, alike=True)
+        self._connections.submit(self, self._batch.commands, None)
         if not self.is_closed:
             self._fast_path.open.add(self)
             if self._batch.has_timeouts:

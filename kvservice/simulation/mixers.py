@@ -124,8 +124,8 @@ class Mixer(Client):
             self._conversation = self._new_conversation()
             self._next = next(self._conversation)
         # A real node requests a version in a call of its own, never in a pipeline with a script.
-        # Sets with request ids take a fast path only if they come alone, as they do from gRPC.
-        is_alone = self._next[0][0] == versions.GIVE or request_ids.are_plain_sets([*self._next])
+        # Writes with request ids are passed on as a whole only if they come alone, as they do from gRPC.
+        is_alone = self._next[0][0] == versions.GIVE or all(map(_is_set_once, self._next))
         count = 0 if is_alone else self._random.randint(1, PARTS_MAX)
         # Nor does it grant, renew or revoke a lease beside a script.
         has_scripts = self._next[0][0] not in (leases.GRANT, leases.SET)
@@ -344,3 +344,7 @@ def mixing_clients(
     for at, mixer in enumerate(mixers):
         mixer.has_ballast, mixer.is_slow = has_ballast, at % 3 == 2
     return [*mixers]
+
+
+def _is_set_once(args: list[bytes]) -> bool:
+    return len(args) == 5 and args[0] == request_ids.GROWING and args[request_ids.COMMAND_AT] == b"SET"

@@ -17,9 +17,23 @@ from dataclasses import replace
 from kvservice.protocol.table import Args, CommandSpec, SizeOf
 
 
+class Extending:
+    """``sizes_after`` of a write that makes the string at its key at least ``length_min(args)`` bytes long.
+
+    Its ``check_growth`` must pass whenever that length is within the limit.
+    """
+
+    def __init__(self, length_min: Callable[[Args], int]) -> None:
+        self.length_min = length_min
+
+    def __call__(self, args: Args, size_of: SizeOf) -> dict[bytes, int]:
+        """Return the size of the string."""
+        return {args[1]: max(size_of(args[1]), self.length_min(args))}
+
+
 def extending(length_min: Callable[[Args], int]) -> Callable[[Args, SizeOf], dict[bytes, int]]:
-    """Return ``sizes_after`` for a write that makes the string at its key at least ``length_min(args)`` bytes long."""
-    return lambda args, size_of: {args[1]: max(size_of(args[1]), length_min(args))}
+    """Return an ``Extending``."""
+    return Extending(length_min)
 
 
 def adding(size_of_addition: Callable[[Args], int], key_at: int = 0) -> Callable[[Args, SizeOf], dict[bytes, int]]:

@@ -16,7 +16,6 @@ Leaves to the caller: checking that the command is a data write with a valid ari
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
@@ -26,7 +25,7 @@ from kvservice.commands.internal.run_once import digest_for, logged_spec, run_on
 from kvservice.errors import NotAppliedError, NotWithShards, ScriptStopped
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, no_keys
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, no_keys
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.request_ids import (
     as_sent,
@@ -51,20 +50,6 @@ def wrapped(table: CommandTable, request_id: bytes, command: Args) -> Args:
     if spec.is_script or any(table.spec_for(each).reads_node_state for each in inside):
         return [_NAMES.scripted, request_id, *command]
     return [GROWING if spec.deny_oom else ONCE, request_id, *command]
-
-
-def are_plain_sets(commands: list[Args]) -> bool:
-    """Return whether each command is a SET with a request id and without options."""
-    return not [args for args in commands if len(args) != 5 or args[0] != GROWING or args[COMMAND_AT] != b"SET"]
-
-
-def plain_set_spec(table: CommandTable) -> CommandSpec:
-    """Return the wrapper's spec for ``are_plain_sets``. Like SET, it needs no checks that bar the fast path."""
-    spec = table.spec_for([GROWING, b"", b"SET"])
-    return replace(
-        spec, keys=KeySpec(COMMAND_AT + 1, COMMAND_AT + 1), find_keys=None, slot_keys=None, check_growth=None,
-        find_level=None, quick=True, counts_as=spec, summary="",
-    )  # fmt: skip
 
 
 def has_age(args: Args) -> bool:

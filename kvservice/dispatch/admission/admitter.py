@@ -1,5 +1,7 @@
 """Admits single commands: applies admission/rules, then those that depend on the node's current state.
 
+A rule that is added here must also close dispatch/admission/shortcuts for the commands that it can refuse.
+
 Guarantees: a command that is refused here was not applied. Only the leader decides about memory and value sizes.
 Leaves to the caller: the order of a session's commands (dispatch/connections).
 """
@@ -24,11 +26,11 @@ from kvservice.dispatch.admission.rules import (
     ping_of_subscriber,
     refusal,
 )
+from kvservice.dispatch.admission.shortcuts import Shortcuts
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.clients.deferred import answered_instead
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import Transactions
-from kvservice.dispatch.clients.pauses import Pauses
 from kvservice.dispatch.clients.subscriber_counts import reply_of_follower
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.dispatcher import Dispatcher
@@ -77,7 +79,7 @@ class Admitter:
         router: Router,
         dispatcher: Dispatcher,
         read_modes: ReadModes,
-        pauses: Pauses,
+        shortcuts: Shortcuts,
         room: Room,
         reserved_memory: ReservedMemory,
         divergence: Divergence,
@@ -100,33 +102,21 @@ class Admitter:
         self._watches = watches
         self._has_other_shards = has_other_shards
         self._status = status
-        self._pauses = pauses
-        self._monitoring = monitors.readers
+        self.shortcuts = shortcuts
         self.transactions = Transactions(
-            this_node.config,
             this_node.table,
             machine,
             this_node.stats,
             this_node.permissions,
-            status,
             router,
             dispatcher,
-            room,
             watches,
             monitors,
             self.refusal_of,
-            self.needs_admission,
+            shortcuts,
         )
         self.refusal_of_redirected: Callable[[CommandSpec, Args], RedanError | None] = unconnected()
         """Returns Moved for a command of the cluster port whose slot is on another shard."""
-
-    def needs_admission(self) -> bool:
-        """Return whether the node may refuse, hold or show any command, so that none may skip ``admit``. Hot path.
-
-        Every fast path asks here, and then checks only the session and the command itself.
-        """
-        status = self._status
-        return status.refusal is not None or status.is_cut_off or self._pauses.is_paused or len(self._monitoring) > 0
 
     def needs_leader(self, session: Session, spec: CommandSpec) -> bool:
         """Return whether a client's command is of no use on a node without a leader."""

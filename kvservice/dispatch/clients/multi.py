@@ -15,30 +15,28 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
 from time import perf_counter_ns
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 
 from kvservice.commands.generic.keys import selected_database
-from kvservice.commands.internal.transactions import Whole, composed, encoded, name_for
+from kvservice.commands.internal.transactions import composed, encoded
 from kvservice.dispatch.admission.plain_port import refusal_in_transaction
 from kvservice.dispatch.admission.rules import ANSWERED, answered, ping_of_subscriber
+from kvservice.dispatch.admission.shortcuts import Shortcuts
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.dispatcher import Dispatcher
 from kvservice.dispatch.internal_client import InternalClient
-from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import CrossSlot, OutcomeUnknownError, RedanError, RequestError, TransactionAborted
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.node.acl.users import Permissions
 from kvservice.node.ports import ServerCall
 from kvservice.observability.stats import Stats
-from kvservice.protocol.encoding import encode_command, encode_resp2
+from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import OK, QUEUED, Encoded, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Routing, Session
-from kvservice.protocol.table import NAME_OF, Args, CommandSpec, CommandTable
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.protocol.transaction import Transaction
-from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.slot_check import slot_of_command
 
@@ -52,56 +50,33 @@ EXEC_RESP: Final = encode_command(EXECS[0])
 ANSWER_OK: Final = answered(OK)
 ANSWER_QUEUED: Final = answered(QUEUED)
 
-SHAPES_MAX: Final = 256
-SHAPE_COMMANDS_MAX: Final = 100
-"""Applications repeat a few shapes. A cache of SHAPES_MAX shapes of this many commands takes less than 2 MB."""
-
-
-class Shape(NamedTuple):
-    """What transactions have in common whose commands have the same names and numbers of arguments."""
-
-    name: bytes
-    spec: CommandSpec
-    """The name and the spec of the internal command that they become."""
-    level: int
-    """The feature level that they need."""
-    answers: Args
-    """The replies to MULTI and to the commands, encoded, as the argument of ANSWERED."""
-
 
 class Transactions:
     """Queues and admits the transactions of this node's sessions."""
 
     def __init__(
         self,
-        config: Config,
         table: CommandTable,
         machine: Machine,
         stats: Stats,
         permissions: Permissions,
-        status: ReplicaStatus,
         router: Router,
         dispatcher: Dispatcher,
-        room: Room,
         watches: ClientWatches,
         monitors: Monitors,
         refusal_of: Callable[[Session, CommandSpec, Args], RedanError | None],
-        needs_admission: Callable[[], bool],
+        shortcuts: Shortcuts,
     ) -> None:
-        self._config = config
         self._table = table
         self._machine = machine
         self._stats = stats
         self._permissions = permissions
-        self._status = status
         self._router = router
         self._dispatcher = dispatcher
-        self._room = room
         self._watches = watches
         self._monitors = monitors
-        self._needs_admission = needs_admission
+        self._shortcuts = shortcuts
         self._refusal_of = refusal_of
-        self._shapes: dict[tuple[bytes | int, ...], Shape] = {}
 
     def admit(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError | None) -> Admitted:
         """Admit a command that is inside a transaction or controls one. ``error`` is its refusal so far, if any."""
@@ -138,76 +113,34 @@ class Transactions:
         return ANSWERED, ANSWER_QUEUED, None
 
     def submit_whole(self, session: Session, commands: list[Args], raw: bytes | None, arrived_ns: int) -> bool:
-        """Dispatch a pipelined MULTI … EXEC of fast-path commands; return False if ``commands`` is not one. Hot path.
+        """Dispatch a pipelined MULTI … EXEC of plain commands; return False if ``commands`` is not one. Hot path.
 
         This does for the whole transaction what ``admit`` does command by command. ``raw`` is its RESP, if known.
         """
-        if commands[0] not in MULTIS or commands[-1] not in EXECS or not session.takes_fast_path or session.watch:
-            return False
-        if session.deferred:
+        if commands[0] not in MULTIS or commands[-1] not in EXECS or session.watch:
             return False
         inside = commands[1:-1]
-        words = (*map(NAME_OF, inside), *map(len, inside))
-        shape = self._shapes.get(words) or self._shape_of(words, inside)
-        if shape is None:
+        specs = self._shortcuts.admitted_transaction(session, inside)
+        if specs is None or not self._router.may_write(session) or not self._shortcuts.reserve_for(specs, inside):
             return False
-        whole = Whole(shape.name, b"", inside)
-        size_bytes = len(raw) if raw is not None else sum(map(len, whole))
-        if not self._may_use_fast_path(session, shape, size_bytes):
-            return False
-        if self._status.is_room_limited and shape.spec.deny_oom and not self._room.reserve(size_bytes):
-            return False
+        whole = composed(b"", specs, inside)
+        spec = self._table.find_any(whole.name)
+        assert spec is not None
         self._stats.ran(self._table.by_name[b"MULTI"], 1, 0, 0)
+        session.has_pending_move |= any(each.moves_data for each in specs)
         payload = b""
-        if shape.spec.is_write:
+        if spec.is_write:
             payload = encoded(whole, raw[len(MULTI_RESP) : -len(EXEC_RESP)] if raw is not None else b"")
         if raw is not None and session.fd >= 0 and session.reply_mode == "on":
             # A socket does not count replies, so +OK and all +QUEUED can go as one pre-encoded reply.
-            self._dispatcher.dispatch(session, [ANSWERED, shape.spec], [shape.answers, whole], arrived_ns, payload)
+            answers = answered(cast("Reply", Encoded(b"+OK\r\n" + b"+QUEUED\r\n" * len(inside))))
+            self._dispatcher.dispatch(session, [ANSWERED, spec], [answers, whole], arrived_ns, payload)
         else:
-            specs = [*[ANSWERED] * (len(inside) + 1), shape.spec]
+            specs = [*[ANSWERED] * (len(inside) + 1), spec]
             self._dispatcher.dispatch(
                 session, specs, [ANSWER_OK, *[ANSWER_QUEUED] * len(inside), whole], arrived_ns, payload
             )
         return True
-
-    def _shape_of(self, words: tuple[bytes | int, ...], inside: list[Args]) -> Shape | None:
-        """Compute and cache the shape of a transaction; None unless all its commands take the fast path."""
-        table = self._table
-        specs: set[CommandSpec] = set()
-        for name, length in set(zip(words, words[len(inside) :], strict=False)):
-            spec = table.by_name.get(cast("bytes", name))
-            if (
-                spec is None
-                or not spec.takes_fast_path
-                or spec.sizes_after is not None
-                or not spec.arity_min <= cast("int", length) <= spec.arity_max
-            ):
-                return None
-            specs.add(spec)
-        name = name_for(specs, is_watching=False)
-        internal_spec = table.find_any(name)
-        assert internal_spec is not None
-        # A shape does not show options, so it needs the highest level that they could.
-        level = max([internal_spec.level, *(spec.level_of_any_call for spec in specs)])
-        answers = Encoded(encode_resp2([OK, *[QUEUED] * len(inside)]))
-        shape = Shape(name, internal_spec, level, answered(cast("Reply", answers)))
-        if len(inside) <= SHAPE_COMMANDS_MAX:
-            if len(self._shapes) >= SHAPES_MAX:
-                self._shapes.clear()
-            self._shapes[words] = shape
-        return shape
-
-    def _may_use_fast_path(self, session: Session, shape: Shape, size_bytes: int) -> bool:
-        """Return whether admission cannot refuse or hold the transaction, except for lack of room."""
-        status = self._status
-        return (
-            not self._needs_admission()
-            and shape.level <= self._machine.level
-            and (not session.pending or self._router.may_write(session))
-            and not status.checks_each_write()
-            and size_bytes <= self._config.key_bytes_max
-        )
 
     def _keep_to_slot(self, session: Session, spec: CommandSpec, args: Args) -> CrossSlot | None:
         """With shards, note the slot of an admitted WATCH or queued command; return an error if it is a second one."""

@@ -31,7 +31,6 @@ from kvservice.dispatch.forwarding.received_batches import ConnectionsPort, Rece
 from kvservice.dispatch.forwarding.replies_for_peers import TOO_LONG, ReplyTooLong, encode_for_peer
 from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.holds import Holds
-from kvservice.dispatch.limits.reserved_memory import ReservedMemory
 from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.reads.read_modes import ReadModes
 from kvservice.dispatch.router import Router
@@ -327,7 +326,6 @@ class ForwardedStream:
         holds: Holds,
         paused_entries: PausedEntries,
         room: Room,
-        reserved_memory: ReservedMemory,
         connections: ConnectionsPort,
         peer: str,
         wake: Callable[[], None],
@@ -356,7 +354,6 @@ class ForwardedStream:
         self._flush = flush or wake
         """Called in place of ``wake`` when the response should not wait for the next event-loop turn."""
         self._batches = ReceivedBatches(
-            machine,
             status,
             timers,
             router,
@@ -364,7 +361,6 @@ class ForwardedStream:
             read_modes,
             paused_entries,
             room,
-            reserved_memory,
             connections,
             peer,
             self._wake_for_batches,

@@ -6,7 +6,6 @@ Leaves to the caller: reserving that memory, or refusing the write (dispatch/lim
 
 from __future__ import annotations
 
-from collections import ChainMap
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -72,7 +71,7 @@ class PredictedSizes(StoredSizes):
         self.are_databases_mixed = False
         """Whether a command has taken keys to another database. A name then stands for its largest value in any."""
         self.has_looked_inside = False
-        self._sizes = ChainMap(self.own, *in_flight) if in_flight else self.own
+        self._layers = (self.own, *in_flight)
         self._added_bytes = 0
 
     def __call__(self, key: bytes, /) -> int:
@@ -82,8 +81,11 @@ class PredictedSizes(StoredSizes):
         return self._size_in(self.db, key)
 
     def _size_in(self, db: Database, key: bytes) -> int:
-        size = self._sizes.get((db.index, key))
-        return _stored_bytes(db, key) if size is None else size
+        place = db.index, key
+        for sizes in self._layers:
+            if place in sizes:
+                return sizes[place]
+        return _stored_bytes(db, key)
 
     def stored(self, key: bytes, /) -> Value | None:
         """Return the value that a key has now."""
@@ -92,7 +94,7 @@ class PredictedSizes(StoredSizes):
 
     def is_changing(self, key: bytes, /) -> bool:
         """Return whether a write is known that comes before this one and changes a key."""
-        return self.are_databases_mixed or (self.db.index, key) in self._sizes
+        return self.are_databases_mixed or any((self.db.index, key) in sizes for sizes in self._layers)
 
     @property
     def total_bytes(self) -> int:
@@ -102,8 +104,11 @@ class PredictedSizes(StoredSizes):
 
     def resize(self, sizes: dict[bytes, int]) -> int:
         """Note the sizes that a command gives to keys, and return what that adds."""
-        more = max(0, sum([size - self._size_in(self.db, key) for key, size in sizes.items()]))
-        self.own.update(((self.db.index, key), size) for key, size in sizes.items())
+        db, more = self.db, 0
+        for key, size in sizes.items():
+            more += size - self._size_in(db, key)
+            self.own[db.index, key] = size
+        more = max(0, more)
         self._added_bytes += more
         return more
 

@@ -17,14 +17,14 @@ Leaves to the caller: evicting and refusing by the memory in use (dispatch/limit
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from operator import attrgetter
 from typing import Final
 
-from kvservice.commands.internal import request_ids
+from kvservice.dispatch.admission.plain_commands import unwrapped
 from kvservice.dispatch.batch import COMMAND_BYTES, Batch
 from kvservice.dispatch.holds import Holds
-from kvservice.dispatch.limits.growth import PredictedSizes, estimate_growth, excess_bytes_max
+from kvservice.dispatch.limits.growth import PredictedSizes, StoredSizes, estimate_growth, excess_bytes_max
 from kvservice.dispatch.limits.write_limits import Growth, Place, Write
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import OutOfMemory
@@ -76,6 +76,10 @@ class ReservedMemory:
         self._holds = holds
         self._batches: dict[Batch, _Reserved] = {}
         """Oldest first."""
+        self._collected = _Reserved()
+        """For the writes that the compiled front is collecting. They enter the log after all others so far."""
+        self._recorded: list[dict[Place, int]] = []
+        """The ``sizes`` of the batches that have any, newest first."""
         self._waiting = holds.sessions(Hold.MEMORY)
         self.size_bytes = 0
         self.process_bytes = NO_LIMIT
@@ -141,18 +145,21 @@ class ReservedMemory:
             return NO_GROWTH
         if spec.inside is not None and not self._machine.table.may_have(spec.inside(args), _SIZES_AFTER):
             return NO_GROWTH
-        commands = [*self._commands_in(spec, args)]
+        commands = [*unwrapped(self._machine.table, spec, args)]
         if all(its_spec.sizes_after is None for its_spec, _command in commands):
             return NO_GROWTH
-        in_flight = [reserved.sizes for reserved in reversed(self._batches.values()) if reserved.sizes]
-        return estimate_growth(PredictedSizes(self._machine.databases, db, in_flight), commands)
+        return estimate_growth(self.predicted(db), commands)
 
-    def _commands_in(self, spec: CommandSpec, args: Args) -> Iterator[tuple[CommandSpec, Args]]:
-        if spec.take_apart is None:
-            yield spec, args
-            return
-        for command in [args[request_ids.COMMAND_AT :]] if spec.inside is None else spec.inside(args):
-            yield from self._commands_in(self._machine.table.spec_for(command), command)
+    def predicted(self, db: int, *, with_collected: bool = False) -> PredictedSizes:
+        """Return the keys as they will be after the writes that are admitted already."""
+        in_flight = [self._collected.sizes, *self._recorded] if with_collected else self._recorded
+        return PredictedSizes(self._machine.databases, db, in_flight)
+
+    def sizes_in(self, db: int) -> StoredSizes:
+        """Return the keys as the next write of the compiled front will find them. Hot path."""
+        if self._recorded or self._collected.sizes:
+            return self.predicted(db, with_collected=True)
+        return StoredSizes(self._machine.databases[db])
 
     # -- reserving, and waiting ---------------------------------------------------------------------------------------
 
@@ -168,7 +175,35 @@ class ReservedMemory:
         reserved.size_bytes += size_bytes
         self.size_bytes += size_bytes
         if growth.sizes:
+            is_first = not reserved.sizes
             reserved.sizes.update(growth.sizes)
+            if is_first:
+                self._list_recorded()
+
+    def _list_recorded(self) -> None:
+        self._recorded = [reserved.sizes for reserved in reversed(self._batches.values()) if reserved.sizes]
+
+    def collect(self, growth: Growth, unsent_bytes: int) -> None:
+        """Reserve memory for a write of the compiled front, which has collected ``unsent_bytes`` so far."""
+        size_bytes = growth.added_bytes
+        if growth.copies and (batch := self._batch_to_propose()) is not None:
+            # As in ``reserve``.
+            size_bytes += growth.copies * (self._status.node.bytes_pending + batch.payload_bytes + unsent_bytes)
+        self._collected.size_bytes += size_bytes
+        self._collected.sizes.update(growth.sizes)
+        self.size_bytes += size_bytes
+
+    def end_collecting(self, *, is_enqueued: bool) -> None:
+        """Pass what ``collect`` has reserved to the open batch, or free it. Hot path."""
+        collected = self._collected
+        if not (collected.size_bytes or collected.sizes):
+            return
+        self._collected = _Reserved()
+        self.size_bytes -= collected.size_bytes
+        if is_enqueued and (batch := self._batch_to_propose()) is not None:
+            self.reserve(batch, 0, Growth(collected.sizes, collected.size_bytes, 0, 0))
+        else:
+            self._release_soon()
 
     def needs_room(self, spec: CommandSpec, growth: Growth) -> bool:
         """Return whether a write may add enough to be accounted for."""
@@ -198,12 +233,16 @@ class ReservedMemory:
     def ended(self, batch: Batch) -> None:
         """Free the reservation of a batch that was applied or refused. Hot path."""
         if batch in self._batches:
-            self.size_bytes -= self._batches.pop(batch).size_bytes
+            reserved = self._batches.pop(batch)
+            self.size_bytes -= reserved.size_bytes
+            if reserved.sizes:
+                self._list_recorded()
             self._release_soon()
 
     def clear(self) -> None:
         """Free all reservations, because the leader has changed."""
         self._batches.clear()
+        self._collected, self._recorded = _Reserved(), []
         self.size_bytes = 0
         self._release_soon()
 

@@ -3,8 +3,8 @@
 Example: the rules ``+get +set ~app:* %R~*:shared`` give GET the prefix ``app:`` and a function that matches
 ``*:shared``, SET only that prefix, and other commands nothing.
 
-Guarantees: a command whose keys each have one of its prefixes, or match one of its functions, is also allowed by
-``checks.denial``.
+Guarantees: a command that has any prefix or function, and whose keys or channels each have one of the prefixes or
+match one of the functions, is also allowed by ``checks.denial``.
 Leaves to the caller: calling that function for all other commands. They may still be allowed, as by a second selector.
 """
 
@@ -51,10 +51,9 @@ class PrefixesBySpec(dict[CommandSpec, Prefixes]):
         return [args[0], with_scope(args[1], sorted(scope)), *args[2:]]
 
     def of_each_selector(self, spec: CommandSpec) -> tuple[Prefixes, ...]:
-        """Return the allowed keys, or the channels of PUBLISH. One selector has to allow all keys of a command."""
+        """Return the allowed keys or channels. One selector has to allow all keys of a command."""
         if spec not in self._alternatives:
-            allowed_by = _channels if spec.name == "publish" else _prefixes
-            self._alternatives[spec] = tuple(allowed_by(selector, spec) for selector in self._selectors)
+            self._alternatives[spec] = tuple(_prefixes(selector, spec) for selector in self._selectors)
         return self._alternatives[spec]
 
 
@@ -71,21 +70,19 @@ def prefixes_of(user: User | None) -> PrefixesBySpec:
 
 
 def _prefixes(selector: Selector, spec: CommandSpec) -> Prefixes:
-    if spec.name not in selector.allowed or spec.channels is not None:
+    if spec.name not in selector.allowed or spec.has_channel_patterns:
         return NO_KEY
-    if selector.has_all_keys or not spec.needs_leader:
+    if spec.channels is not None:
+        return EVERY_KEY if selector.has_all_channels else _matching([*selector.channels])
+    if selector.has_all_keys:
         return EVERY_KEY
-    # Of the commands that count their keys, compiled code parses only scripts.
-    if spec.find_keys is not None and not spec.is_script:
+    if spec.has_key_patterns or spec.uses_index:
+        # They read keys that they do not name.
         return NO_KEY
+    if not spec.keys.first and spec.find_keys is None:
+        return EVERY_KEY
     access = _most_access(spec)
     return _matching([pattern for pattern, allowed in selector.keys.items() if allowed & access == access])
-
-
-def _channels(selector: Selector, spec: CommandSpec) -> Prefixes:
-    if spec.name not in selector.allowed:
-        return NO_KEY
-    return EVERY_KEY if selector.has_all_channels else _matching([*selector.channels])
 
 
 def _is_prefix(pattern: bytes) -> bool:

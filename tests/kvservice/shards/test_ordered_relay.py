@@ -22,6 +22,7 @@ def reasons(client: Client) -> list[str]:
 def test_owner_runs_nothing_of_an_ordered_request_behind_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Cluster()
     admitter = cluster.by_number[1].replica.admitter
+    monkeypatch.setattr(admitter.shortcuts, "are_open", lambda: False)
     monkeypatch.setattr(admitter, "refusal_of", lambda _session, _spec, args: Busy() if b"new" in args else None)
     client = ordered_client(cluster)
     client.send("SET b new", "GETSET b done")

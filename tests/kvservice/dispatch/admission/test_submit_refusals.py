@@ -193,7 +193,7 @@ EXEC_ABORT = (
 
 
 def test_command_too_large_to_replicate_is_rejected_in_a_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("admission.entry_sizes", "connections"):
+    for module in ("admission.entry_sizes", "admission.shortcuts"):
         monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
     monkeypatch.setattr("kvservice.dispatch.admission.entry_sizes.COMMAND_OVERHEAD_BYTES", -24)
     node = FakeNode(key_bytes_max=900, value_bytes_max=1024)

@@ -200,7 +200,7 @@ def test_transaction_is_aborted_if_its_commands_together_exceed_value_size_limit
 
 
 def test_transaction_too_large_to_replicate_is_aborted(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("admission.entry_sizes", "connections"):
+    for module in ("admission.entry_sizes", "admission.shortcuts"):
         monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
     monkeypatch.setattr("kvservice.dispatch.admission.entry_sizes.COMMAND_OVERHEAD_BYTES", 0)
     node = FakeNode(value_bytes_max=1024, key_bytes_max=256)

@@ -168,10 +168,9 @@ def test_follower_does_not_return_ok_for_set_that_leader_rejected(cluster, cause
         assert follower.run(peer, "AUTH app any") == [OK]
         run_on_leader(cluster, "ACL SETUSER app resetkeys ~open")
     else:
-        leader.replica.admitter._config = leader.connections._config = leader.config.model_copy(
+        leader.replica.admitter._config = leader.replica.shortcuts._config = leader.config.model_copy(
             update={"key_bytes_max": len("open")}
         )
-        leader.connections._config_changed(frozenset())
     follower.send(peer, "SET open 1", "SET secret 1")
     link = link_from(cluster, "n2")
     link.send()

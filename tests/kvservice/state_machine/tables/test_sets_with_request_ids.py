@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from kvservice.commands.internal.request_ids import GROWING, ONCE
-from kvservice.dispatch import connections
+from kvservice.dispatch.admission.shortcuts import Shortcuts
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.machine import Machine
@@ -114,7 +114,7 @@ def test_set_commands_with_idempotency_keys_behave_the_same_batched_and_one_by_o
     last, is_trusted, settings, monkeypatch
 ):
     together = outcome_of(["a SET k v", last], is_trusted, settings)
-    monkeypatch.setattr(connections, "are_plain_sets", lambda _commands: False)
+    monkeypatch.setattr(Shortcuts, "are_open", lambda _shortcuts: False)
     assert together == outcome_of(["a SET k v", last], is_trusted, settings)
 
 
@@ -126,3 +126,13 @@ def test_follower_replays_any_write_with_request_id_without_the_general_path(lin
     monkeypatch.setattr(follower, "execute", None)
     follower.replay(encode_commands([[GROWING, b"a", *command], [ONCE, b"b", *command], [ONCE, b"b", *command]]))
     assert [answer.request_id for answer in follower.request_ids.answers()] == [b"a", b"b"]
+
+
+@pytest.mark.parametrize("line", ["SET k v", "set k v EX 9", "HSET h f v", "LPOP q"])
+def test_plain_writes_with_idempotency_keys_are_not_admitted_one_by_one(line, monkeypatch):
+    node = FakeNode()
+    peer = node.peer()
+    peer.is_trusted = True
+    monkeypatch.setattr(node.replica.admitter, "admit", None)
+    assert len(node.run(peer, *[f"{GROWING.decode()} {number} {line}" for number in range(20)], "GET k")) == 21
+    assert len(node.machine.request_ids) == 20

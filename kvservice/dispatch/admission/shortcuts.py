@@ -1,0 +1,353 @@
+"""Tells every shortcut which commands may skip ``Admitter.admit``, because that is certain to pass them unchanged.
+
+The shortcuts are the compiled RESP front (gateway/gate), the runs of plain commands in dispatch/connections, through
+which gRPC's batches go too, whole transactions (dispatch/clients/multi), and the batches of followers.
+
+Guarantees: a shortcut never refuses or holds a command. Where the answer is no, or unknown, the command takes the
+general path, so that errors and their order come from one place.
+Leaves to the caller: the order of a session's commands.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence, Sized
+from dataclasses import replace
+from itertools import chain
+from operator import itemgetter
+from typing import Final, cast
+
+from kvservice.commands.base.growth import Extending
+from kvservice.commands.internal.request_ids import COMMAND_AT, GROWING, ONCE
+from kvservice.dispatch.admission.entry_sizes import CARRIED_BYTES_MAX
+from kvservice.dispatch.admission.plain_commands import is_allowed_at, is_plain, why_not_batched
+from kvservice.dispatch.admission.replica_redirects import is_for_master
+from kvservice.dispatch.batch import COMMAND_BYTES
+from kvservice.dispatch.clients.pauses import Pauses
+from kvservice.dispatch.limits.growth import PredictedSizes, estimate_growth
+from kvservice.dispatch.limits.reserved_memory import ReservedMemory, bytes_of
+from kvservice.dispatch.limits.room import Room
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.status import ReplicaStatus
+from kvservice.errors import RedanError
+from kvservice.node.acl.prefixes import EVERY_KEY, NO_KEY, Prefixes, prefixes_of
+from kvservice.node.this_node import ThisNode
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args, CommandSpec, are_alike
+from kvservice.state_machine.call_modes import WALK
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.slot_check import checked_slot
+from kvservice.state_machine.tables.users import UserTable
+from kvservice.structures import COLLECTIONS
+from replication.feature_level import NEWEST_LEVEL
+
+SHORT_BYTES_MAX: Final = 256 * 1024
+SHORT_ELEMENTS_MAX: Final = 4000
+"""A write that adds no more bytes, and combines no more bytes and elements, takes a millisecond or two. It gains
+nothing from running ahead of its entry (dispatch/slicing/speculator)."""
+FEW_COMMANDS: Final = 4
+_WRAPPED_NAME: Final = itemgetter(COMMAND_AT)
+
+
+class Shortcuts:
+    """The answers of admission for commands that need no look one by one."""
+
+    def __init__(
+        self,
+        machine: Machine,
+        this_node: ThisNode,
+        status: ReplicaStatus,
+        router: Router,
+        pauses: Pauses,
+        room: Room,
+        reserved_memory: ReservedMemory,
+        monitoring: Sized,
+    ) -> None:
+        # monitoring: all to whom commands are shown now.
+        self._machine = machine
+        self._table = this_node.table
+        self._config = this_node.config
+        self._permissions = this_node.permissions
+        self._users = machine.tables.of(UserTable)
+        self._status = status
+        self._router = router
+        self._pauses = pauses
+        self._room = room
+        self._reserved_memory = reserved_memory
+        self._monitoring = monitoring
+        self._level = NEWEST_LEVEL
+        self._plain: dict[bytes, CommandSpec] = {}
+        """The commands that are plain at ``_level``, by name."""
+        self._plain_for_trusted: dict[bytes, CommandSpec] = {}
+        """Also the internal commands that stand for calls of the APIs."""
+        self._set_level(NEWEST_LEVEL)
+        wrappers = [self._table.spec_for([name, b"", b""]) for name in (ONCE, GROWING)]
+        self._with_request_id = {
+            spec.name.upper().encode(): (spec, replace(spec, quick=True, counts_as=spec, summary=""))
+            for spec in wrappers
+        }
+        """By name, the spec of the wrapper around a command that is not quick, and around one that is."""
+
+    # -- the node -----------------------------------------------------------------------------------------------------
+
+    def are_open(self) -> bool:
+        """Return whether the node refuses, holds and shows no command, whatever it is. Hot path."""
+        status = self._status
+        return status.refusal is None and not (status.is_cut_off or self._pauses.is_paused or len(self._monitoring))
+
+    def take_writes(self) -> bool:
+        """Return whether writes are neither slowed nor refused because the log or an index is behind. Hot path."""
+        return not self._status.checks_each_write()
+
+    def reserve(self, size_bytes: int) -> bool:
+        """Reserve room for plain writes that are enqueued next; False if each must be admitted alone. Hot path."""
+        return not self._status.is_room_limited or self._room.reserve(size_bytes)
+
+    def reserve_for(self, specs: Sequence[CommandSpec], commands: Sequence[Args]) -> bool:
+        """Do what ``reserve`` does for those of some plain commands that add data. Hot path."""
+        if not self._status.is_room_limited:
+            return True
+        growing = [args for spec, args in zip(specs, commands, strict=True) if spec.deny_oom]
+        try:
+            return not growing or self._room.reserve(bytes_of(growing))
+        except Exception:
+            # The general path meets the same bug, reports it, and answers the commands.
+            return False
+
+    # -- parsed commands ----------------------------------------------------------------------------------------------
+
+    def admitted(self, session: Session, commands: Sequence[Args], start: int = 0) -> list[CommandSpec]:
+        """Return the specs of the commands from ``start`` on, as far as they are plain and allowed. Hot path.
+
+        A write with a request id counts as the command inside. Writes that add data still need ``reserve``.
+        """
+        specs: list[CommandSpec] = []
+        if not session.may_skip_admission or session.deferred or not self.are_open():
+            return specs
+        machine = self._machine
+        if self._level != machine.level:
+            self._set_level(machine.level)
+        plain = self._plain_for_trusted if session.is_trusted else self._plain
+        short_bytes = self._short_bytes
+        is_restricted = session.forbids is not None or session.is_on_replica or machine.shards.owned is not None
+        takes_writes = False
+        is_as_first = len(commands) > FEW_COMMANDS and not (start or is_restricted) and self._are_alike(commands)
+        for position in range(start, 1 if is_as_first else len(commands)):
+            args = commands[position]
+            spec = inner = plain.get(args[0])
+            command = args
+            if spec is None and session.is_trusted and args[0] in self._with_request_id and len(args) > COMMAND_AT:
+                command = args[COMMAND_AT:]
+                if (inner := plain.get(command[0])) is not None:
+                    spec = self._with_request_id[args[0]][inner.is_quick]
+            if spec is None or inner is None or not inner.arity_min <= len(command) <= inner.fast_path_args_max:
+                break
+            if spec.is_write and not takes_writes and not (takes_writes := self.take_writes()):
+                break
+            if sum(map(len, args)) > short_bytes and not self._fits(inner, command):
+                break
+            if is_restricted and not self._is_allowed(session, inner, command):
+                break
+            specs.append(spec)
+        return specs * len(commands) if is_as_first else specs
+
+    def _are_alike(self, commands: Sequence[Args]) -> bool:
+        """Return whether the answer for the first of some commands holds for all, without a loop in Python."""
+        first = commands[0]
+        if not are_alike(commands) or max(map(len, chain.from_iterable(commands))) * len(first) > self._short_bytes:
+            return False
+        is_wrapped = first[0] in self._with_request_id and len(first) > COMMAND_AT
+        return not is_wrapped or len(set(map(_WRAPPED_NAME, commands))) == 1
+
+    def admitted_transaction(self, session: Session, inside: Sequence[Args]) -> list[CommandSpec] | None:
+        """Return the specs of the commands between MULTI and EXEC if all are plain and allowed, or None. Hot path."""
+        # Otherwise there are rules for MULTI and EXEC too, and for the slot of the whole.
+        if not session.takes_fast_path or self._machine.shards.owned is not None:
+            return None
+        specs = self.admitted(session, inside)
+        if len(specs) < len(inside) or any(spec.take_apart for spec in specs):
+            return None
+        return specs if bytes_of(inside) <= CARRIED_BYTES_MAX else None
+
+    def admits_scripts(self, session: Session, spec: CommandSpec, commands: Sequence[Args]) -> bool:
+        """Return whether some commands are all calls of one script command, and are allowed. Hot path."""
+        if not (session.takes_fast_path_but_for_permissions and self.are_open() and self.take_writes()):
+            return False
+        name, short_bytes = commands[0][0], self._short_bytes
+        for args in commands:
+            if args[0] != name and args[0].upper() != name.upper():
+                return False
+            if not spec.arity_min <= len(args) <= spec.fast_path_args_max or sum(map(len, args)) > short_bytes:
+                return False
+            if not (session.takes_fast_path or self._is_permitted(session, spec, args)):
+                return False
+        return spec.level <= self._machine.level
+
+    def _set_level(self, level: int) -> None:
+        self._level = level
+        self._plain = {name: spec for name, spec in self._table.by_name.items() if is_plain(spec, level)}
+        of_calls = [spec for spec in self._table.internal_specs if spec.checked_as and spec.group != "transactions"]
+        internal = {spec.name.upper().encode(): spec for spec in of_calls if is_plain(spec, level)}
+        self._plain_for_trusted = self._plain | internal
+
+    @property
+    def _short_bytes(self) -> int:
+        """A command of at most this size is not too long, and has no key that is."""
+        key_bytes_max = self._config.key_bytes_max
+        return key_bytes_max if key_bytes_max < CARRIED_BYTES_MAX else CARRIED_BYTES_MAX
+
+    def _fits(self, spec: CommandSpec, args: Args) -> bool:
+        """Return whether a command with long arguments is within the limits. They are usually values."""
+        # Finding keys other than by position can raise an error. Half the size leaves room for a wrapper.
+        if spec.find_keys is not None or sum(map(len, args)) > CARRIED_BYTES_MAX // 2:
+            return False
+        return max(map(len, spec.keys_of(args)), default=0) <= self._config.key_bytes_max
+
+    def _is_allowed(self, session: Session, spec: CommandSpec, args: Args) -> bool:
+        """Return whether this shard owns a command's keys, and the session may use them here."""
+        shards = self._machine.shards
+        try:
+            if shards.owned is not None:
+                checked_slot(shards, spec, args)
+        except RedanError:
+            return False
+        return self._is_permitted(session, spec, args)
+
+    def _is_permitted(self, session: Session, spec: CommandSpec, args: Args) -> bool:
+        """Return whether a command is neither redirected to the master nor denied. Most pass by their prefixes."""
+        if session.is_on_replica and is_for_master(session, spec):
+            return False
+        if session.forbids is None:
+            return True
+        try:
+            allowed = prefixes_of(self._permissions.find(session.user))[spec]
+            if allowed and all(type(prefix) is bytes for prefix in allowed):
+                names = spec.keys_of(args) if spec.channels is None else args[spec.channels]
+                if all(name.startswith(cast("tuple[bytes, ...]", allowed)) for name in names):
+                    return True
+            return session.forbids(spec, args, is_noted=False) is None
+        except RedanError:
+            return False
+
+    # -- the compiled front, which parses commands itself -------------------------------------------------------------
+
+    def batched(self, specs: Sequence[CommandSpec]) -> list[bool]:
+        """Return for each command whether the front may take it at the cluster's feature level."""
+        level = self._machine.level
+        return [why_not_batched(spec) is None and is_allowed_at(spec, level) for spec in specs]
+
+    def allowed_keys(self, session: Session, specs: Sequence[CommandSpec]) -> list[Prefixes] | None:
+        """Return for each command the keys or channels that a session may name; None if it is unrestricted."""
+        if session.forbids is None and not session.is_on_replica:
+            return None
+        if session.forbids is None:
+            allowed = [EVERY_KEY] * len(specs)
+        else:
+            allowed = [*map(prefixes_of(self._permissions.find(session.user)).__getitem__, specs)]
+        if not session.is_on_replica:
+            return allowed
+        # A follower's cluster port answers PUBSUB itself (dispatch/clients/subscriber_counts).
+        return [
+            NO_KEY if is_for_master(session, spec) or spec.name.startswith("pubsub|") else prefixes
+            for spec, prefixes in zip(specs, allowed, strict=True)
+        ]
+
+    def passes_check(self, db: int, spec: CommandSpec, args: Args, unsent_bytes: int) -> bool:
+        """Return whether a command that ``needs_check`` is short, and adds no more than its own size. Hot path.
+
+        ``unsent_bytes``: the size of the writes that the front has collected, up to the end of this command.
+        """
+        if not spec.is_write:
+            return self._is_short_read(db, spec, args)
+        if self._router.is_forwarding or spec.makes_collection:
+            return False
+        reserved, sizes_after = self._reserved_memory, spec.sizes_after
+        try:
+            if type(sizes_after) is Extending:
+                length = sizes_after.length_min(args)
+                return length <= reserved.sizes_in(db)(args[1]) and length <= reserved.string_bytes_max
+            if sizes_after is not None or spec.check_growth is None:
+                return False
+            # A value's size is never less than its length.
+            spec.check_growth(args, reserved.sizes_in(db), reserved.string_bytes_max - unsent_bytes)
+        except Exception:
+            # The general path meets the same error, and answers or reports it.
+            return False
+        return True
+
+    def _is_short_read(self, db: int, spec: CommandSpec, args: Args) -> bool:
+        machine = self._machine
+        context = machine.select(db)
+        hits, misses = context.hits, context.misses
+        try:
+            return machine.call(context, spec, [args], WALK)[0] is None
+        except Exception:
+            return False
+        finally:
+            context.hits, context.misses = hits, misses
+
+    def reserve_growth(
+        self, db: int, commands: list[tuple[CommandSpec, Args]], unsent_bytes: int, follows_move: bool
+    ) -> bool:
+        """Reserve what a write or a transaction adds, although it fails ``passes_check``; False if it may be long.
+
+        The reservation lasts until ``take_batch``. ``follows_move``: an unapplied write of the same client moves data.
+        """
+        reserved = self._reserved_memory
+        if self._router.is_forwarding or reserved.is_full:
+            return False
+        before = reserved.predicted(db, with_collected=True)
+        try:
+            if not all(_is_short_write(spec, args, before) for spec, args in commands):
+                return False
+            growth = estimate_growth(reserved.predicted(db, with_collected=True), commands)
+            if growth.added_bytes > SHORT_BYTES_MAX or growth.needs_applied_keys or (growth.copies and follows_move):
+                return False
+            for spec, args in commands:
+                if spec.check_growth is not None:
+                    spec.check_growth(args, before, reserved.string_bytes_max - unsent_bytes - growth.added_bytes)
+        except Exception:
+            # As in ``passes_check``.
+            return False
+        if reserved.refusal(growth) is not None:
+            return False
+        reserved.collect(growth, unsent_bytes)
+        return True
+
+    def take_batch(self, size_bytes: int, writes: int) -> bool:
+        """Reserve room for the front's writes, which are enqueued next; False if each must be admitted alone."""
+        has_room = self.reserve(size_bytes + writes * COMMAND_BYTES)
+        self._reserved_memory.end_collecting(is_enqueued=has_room)
+        return has_room
+
+    # -- the batches of followers, which have admitted each command by their own state --------------------------------
+
+    def trusts_follower(self, acl_revision: int, databases: int) -> bool:
+        """Return whether a follower has admitted a batch by rules that are no older or wider than this leader's."""
+        is_current = acl_revision >= self._users.revision and databases <= len(self._machine.databases)
+        return is_current and self._status.refusal is None
+
+    def take_forwarded(self, payload: bytes) -> bool:
+        """Reserve room for a follower's writes; False if there is none, or this node does not keep up with its log."""
+        status = self._status
+        # A batch without writes only advances the time, and is not slowed.
+        if (status.slows_writes and payload) or status.is_log_behind():
+            return False
+        if not (status.is_room_limited and payload):
+            return True
+        # Each command but the first follows a line end. Values may contain the same bytes, which only errs upwards.
+        size_bytes = len(payload) + (payload.count(b"\r\n*") + 1) * COMMAND_BYTES
+        return size_bytes <= self._reserved_memory.room_bytes and self._room.reserve(size_bytes)
+
+
+def _is_short_write(spec: CommandSpec, args: Args, sizes: PredictedSizes) -> bool:
+    """Return whether a command does little work, and has a reply that is no larger than its keys."""
+    if not spec.makes_collection:
+        return spec.is_write or not spec.may_be_long(args)
+    if spec.has_key_patterns and b"GET" in map(bytes.upper, args):
+        return False
+    size_bytes = elements = 0
+    for key in spec.keys_of(args):
+        size_bytes += sizes(key)
+        value = sizes.stored(key)
+        elements += len(cast("Sized", value)) if type(value) in COLLECTIONS else 0
+    return size_bytes <= SHORT_BYTES_MAX and elements <= SHORT_ELEMENTS_MAX
