@@ -317,6 +317,7 @@ class Containment:
             caller.waiting.append((1, lambda _replies: None))
             self._dispatcher.dispatch(caller, [row], [command], perf_counter_ns())
         is_overdue = self._checks - self._contained_at >= WAITING_CHECKS
+        self._blocked.adopt_all()
         for session in self._this_node.clients():
             if (
                 session.subscribed_names

@@ -379,7 +379,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     @property
     def has_batched_pop(self) -> bool:
-        """Whether the compiled front has a blocking pop of this client in a batch."""
+        """Whether the compiled front has a blocking write of this client, in a batch or blocked."""
         return getattr(self._transport, "has_pop", False)
 
     def fast_path_protocol(self) -> int:
@@ -507,6 +507,8 @@ class Connection(BufferedSession, asyncio.Protocol):
             self._drop_buffers()
         else:
             self.count_scripts()
+            if self.has_batched_pop:
+                self._blocked.adopt_all()
             self._close_after_replies()
 
     def revoke(self, _error: RedanError, /) -> None:

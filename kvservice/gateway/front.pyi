@@ -41,10 +41,10 @@ class Front:
         """Return the epoll descriptor, which is readable when a client socket is ready."""
     def limit(self, key_bytes_max: int, text_bytes_max: int) -> None:
         """Set the maximum sizes of keys and values on the fast path."""
-    def set_specs(
-        self, specs: SpecTable, names: list[bytes], begin_pop: Callable[..., object], adopt_pop: Callable[..., object]
-    ) -> None:
+    def set_specs(self, specs: SpecTable, names: list[bytes]) -> None:
         """Set the table of commands that run through their Python functions, and the names of all commands."""
+    def set_waits(self, begin_pop: Callable[..., object], adopt_pop: Callable[..., object], blocked: object) -> None:
+        """Set what the front needs for blocking writes. It lists the clients that it keeps blocked in ``blocked``."""
     def set_scripts(self, shared_calls: object, specs: list[CommandSpec], group_bytes_max: int) -> None:
         """Set what takes the groups of scripts, and the specs of SCRIPT_NAMES."""
     def set_parts(self, parts: FrontParts, first_shares: bytes) -> None:

@@ -1,19 +1,5 @@
 # Commands of many clients that wait together for a log entry or a ReadIndex round. Included by front.pyx.
 
-cdef class Pop:
-    """A blocking pop in a batch. The log has it as a REDAN.WAIT, like every blocking command.
-
-    If it finds an element, the front answers it like any write. If it has to block, or its client sends more or leaves,
-    or the batch is unfolded, the client is handed to dispatch/clients/blocked, and ``caller`` sends ``text`` for it.
-    """
-
-    cdef Transport transport
-    cdef bytes text  # the REDAN.WAIT
-    cdef bytes kept_wait  # its name, if the log keeps the reply to a pop that does not block; otherwise None
-    cdef object begun  # from ``begin_pop``
-    cdef object caller  # None until the client is handed over
-
-
 cdef class CommandBatch:
     """Fast-path commands of many clients that run together, in arrival order."""
 
@@ -79,12 +65,10 @@ cdef class CommandBatch:
         cdef Pop pop = Pop.__new__(Pop)
         self._select(transport._db)
         cdef size_t start = self._writes.size
-        name, pop.begun = self._front._begin_pop()
-        put_wait(&self._writes, at, command, self._front._last_names[command.spec], name)
+        pop.name, pop.begun = self._front._begin_pop()
+        put_wait(&self._writes, at, command, self._front._last_names[command.spec], pop.name)
         pop.text = self._writes.content[start : self._writes.size]
         pop.transport = transport
-        if (<bytes>name).endswith(KEPT):
-            pop.kept_wait = name
         self._add(transport, at, command.end - at)
         self._transports[self.callers - 1] = transport._pop = pop
         self.writes += 1
@@ -128,7 +112,7 @@ cdef class CommandBatch:
                 end = self._ends[self._next]
                 self._next += 1
                 if type(caller) is Pop:
-                    if not self._run_pop(<Pop>caller, at, end):
+                    if not run_pop(<Pop>caller, self._commands.content, at, end):
                         rest.append(((<Pop>caller).caller, (<Pop>caller).text))
                     at = end
                     continue
@@ -168,28 +152,6 @@ cdef class CommandBatch:
             self._transports = []
         return rest, counted
 
-    cdef bint _run_pop(self, Pop pop, Py_ssize_t at, Py_ssize_t end) except -1:
-        """Answer a blocking pop; False, with nothing changed, if its ``caller`` has to run it."""
-        cdef Front front = self._front
-        cdef Transport transport = pop.transport
-        cdef Py_ssize_t stopped
-        if pop.caller is not None:
-            return False
-        if transport._phase < CLOSING and transport._server != CONNECTION:
-            front._turn_to(transport)
-            front._fast_path.calls.kept_wait = pop.kept_wait
-            try:
-                stopped = front._run(self._commands.content, at, end, &transport._out, transport._protocol, None)
-            finally:
-                front._fast_path.calls.kept_wait = None
-            if stopped == end:
-                transport._pop = None
-                transport._waiting -= 1
-                front._answered(transport)
-                return True
-        front._hand_over_pop(transport)
-        return False
-
     def unfold(self) -> list[tuple[object, bytes]]:
         """Dissolve the batch into (session, RESP bytes) for each client.
 
@@ -205,18 +167,22 @@ cdef class CommandBatch:
             if type(caller) is Pop:
                 pop = <Pop>caller
                 if pop.caller is None:
-                    self._front._hand_over_pop(pop.transport)
+                    hand_over_pop(pop.transport)
                 pop.caller.add_pending()
                 calls.append((pop.caller, pop.text))
                 at = self._ends[place]
                 continue
             transport = <Transport>caller
+            if transport._read_may_block and transport._phase == OPEN and not transport._counted_pending:
+                route_again(transport, self._commands.content[at : self._ends[place]])
+                at = self._ends[place]
+                continue
             self._front._count_as_pending(transport)
             transport._waiting -= 1
             transport._counted_pending -= 1
             transport._use_connection()
             if not transport._waiting:
-                transport._waits_for_round = False
+                transport._waits_for_round = transport._read_may_block = False
             if transport._is_held:
                 self._front._resume(transport)
             calls.append((transport._session, self._commands.content[at : self._ends[place]]))

@@ -45,7 +45,7 @@ cdef int put_select(Buffer* out, Py_ssize_t db) except -1:
 
 
 cdef int put_wait(Buffer* out, const char* at, const Command* pop, bytes pop_name, bytes wait_name) except -1:
-    """Append the REDAN.WAIT of the blocking pop that begins at ``at``."""
+    """Append the REDAN.WAIT of the blocking write that begins at ``at``, with the name that its wait would store."""
     cdef Py_ssize_t digits
     put_number(out, c"*", 3 + _array_length(at, &digits))
     put_number(out, c"$", 11 + len(pop_name))
@@ -54,8 +54,8 @@ cdef int put_wait(Buffer* out, const char* at, const Command* pop, bytes pop_nam
     put(out, "\r\n", 2)
     put_bulk(out, wait_name, len(wait_name))
     put_bulk(out, "0", 1)
-    at += digits + 3
-    return put(out, at, pop.end - at)
+    put_bulk(out, pop_name, len(pop_name))
+    return put(out, pop.text, pop.end - pop.text)
 
 
 cdef Py_ssize_t _array_length(const char* header, Py_ssize_t* digits) noexcept:

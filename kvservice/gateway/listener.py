@@ -170,7 +170,7 @@ class Listener:
         timeout_s = self._config.timeout
         if timeout_s:
             for session in list(self._sessions.values()):
-                if session.holds or session.subscribed_names or session.is_monitor:
+                if session.holds or session.has_batched_pop or session.subscribed_names or session.is_monitor:
                     session.last_active_s = now_s
                 elif isinstance(session, Connection) and now_s - session.last_active_s > timeout_s:
                     session.count_scripts()

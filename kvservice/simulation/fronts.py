@@ -149,6 +149,7 @@ class SimulatedFront:
 
     def unanswered(self) -> list[str]:
         """Return the clients that wait for a reply and are not blocked."""
+        self._state.replica.blocked.adopt_all()
         return [each.client.name for each in self._sessions.values() if each.unanswered and not each.connection.awaited]
 
     def settle(self) -> None:

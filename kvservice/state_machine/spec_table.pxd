@@ -13,7 +13,7 @@ cdef enum Kind:
     SET = 2
     MGET = 3
     CALL = 4  # a command in the spec table, run by its Python function
-    POP = 5  # a blocking pop in the spec table
+    POP = 5  # a command in the spec table that blocks if it finds nothing, with these arguments
     TRANSACTION = 6  # MULTI, commands of the first four kinds, and EXEC
 
 cdef enum:
@@ -162,7 +162,8 @@ cdef class SpecTable:
     cdef object _waits
     cdef object _note_slow
     cdef object session  # the client whose commands are running
-    cdef bytes kept_wait  # the name of the running pop's wait, if the log keeps its reply; otherwise None
+    cdef bytes wait_name  # if the log has the running command as a REDAN.WAIT, the name of that; otherwise None
+    cdef bint has_blocked  # set when such a command has found nothing, and so has no reply yet
     cdef public long long watched_ns
     cdef public long long until_ns  # from then on, ``answer`` leaves commands that may be slow to Python
     cdef public object on_overdue  # is called for each of those

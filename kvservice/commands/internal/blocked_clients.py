@@ -39,7 +39,7 @@ from kvservice.commands.base.nested import changes_from, wrapping
 from kvservice.commands.internal import blocked_request_ids
 from kvservice.errors import Unblocked, WrongType
 from kvservice.keyspace.slots import slot_of
-from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
+from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder, no_keys
 from kvservice.state_machine.behaviour_levels import PUTTING_BACK_KEEPS_DATABASE
@@ -47,12 +47,11 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import (
     KEPT,
     LEFT,
-    NEVER_MS,
     OFFERED,
     BlockedClientTable,
     Given,
-    Wait,
     is_null,
+    wait_for,
 )
 from kvservice.state_machine.tables.shards import ShardTable
 
@@ -71,7 +70,6 @@ RETURN_OFFER: Final = b"REDAN.OFFER.RETURN"
 TOGETHER: Final = b"REDAN.TOGETHER"
 COMMAND_AT: Final = 3
 """Position of the blocking command's name."""
-WAITS: Final = Status(b"WAITS")
 REASONS: Final[dict[bytes, Reply]] = {b"TIMEOUT": NULL_ARRAY, b"ERROR": ErrorReply(Unblocked())}
 
 command = CommandGroup()
@@ -153,16 +151,6 @@ def _looking_specs(table: CommandTable) -> list[CommandSpec]:
     ]
 
 
-def _wait_of(context: Context, spec: CommandSpec, args: Args) -> Wait:
-    """Return the wait that a REDAN.WAIT around ``spec`` describes."""
-    blocking, command = spec.blocking, args[COMMAND_AT:]
-    assert blocking is not None
-    timeout_ms = blocking.timeout_ms(command)
-    due_ms = context.clock.now_ms + max(1, timeout_ms - int(args[2])) if timeout_ms else NEVER_MS
-    keys = [*map(bytes, blocking.keys(command))]
-    return Wait(args[1], context.db.index, due_ms, keys, blocked_request_ids.as_waiting(command))
-
-
 @command.derived
 def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
     """REDAN.WAIT, for each blocking command. It always writes, because blocked clients are replicated state."""
@@ -176,13 +164,13 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
         reply = context.delegate(spec, command)
         if not is_null(reply) or blocked_request_ids.is_answered(context, command):
             if name.endswith(OFFERED):
-                waits.keep(Given(context.index, context.clock.stamp_ms, _wait_of(context, spec, args), reply))
+                wait = wait_for(context, spec, name, blocked_request_ids.as_waiting(command), int(args[2]))
+                waits.keep(Given(context.index, context.clock.stamp_ms, wait, reply))
             elif name.endswith(KEPT):
                 waits.keep_popped(context, spec, name, command, reply)
             waits.on_end(name, reply)
             return reply
-        waits.add(_wait_of(context, spec, args), context.tables.level)
-        return WAITS
+        return waits.begin(context, spec, name, blocked_request_ids.as_waiting(command), int(args[2]))
 
     return [
         wrapping(

@@ -21,12 +21,12 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.internal.blocked_clients import WAITS
 from kvservice.commands.internal.leases import live
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CheckedAs
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import at_home
+from kvservice.state_machine.tables.blocked_clients import WAITS
 from kvservice.state_machine.tables.leases import LeaseTable
 
 LOCK: Final = b"REDAN.LOCK"

@@ -4,8 +4,9 @@ A blocking command goes into the log as a *wait* with a unique name (commands/in
 wait is decided by the log too, so this node answers its clients as it applies entries, and a failover only delays them.
 If the command finds data at once, the leader's reply may arrive before the entry.
 
-The compiled front sends the waits of blocking pops itself, and answers those that find an element. It hands the others
-over (``adopt``), and from then on they are in state SENT like any other.
+The compiled front sends the waits of its clients itself (gateway/front_waits.pxi), and answers those that find data. A
+client that blocks stays there for the time being (``in_front``), because a busy queue serves it within moments. It
+is handed over (``adopt``) as soon as anything else happens to it or asks about it, and by ``tidy`` at the latest.
 
 XREAD changes nothing, so it first runs as an ordinary read, and goes into the log only if it finds nothing.
 
@@ -31,7 +32,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, cast
+from typing import Final, Protocol, cast
 
 from kvservice.commands.internal.blocked_clients import (
     COMMAND_AT,
@@ -42,7 +43,6 @@ from kvservice.commands.internal.blocked_clients import (
     UNWAIT,
     UNWAIT_LEFT,
     UNWAIT_NODE,
-    WAITS,
 )
 from kvservice.dispatch.clients.confirmations import Confirmations
 from kvservice.dispatch.clients.due_keys import DueKeys
@@ -55,6 +55,7 @@ from kvservice.dispatch.slicing.long_replies import encode_ahead
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import LeadershipLost, Moved, RedanError, RequestError
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
+from kvservice.protocol.reply_size import SLICE_BYTES, size_of
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.blocked_clients import (
@@ -63,6 +64,7 @@ from kvservice.state_machine.tables.blocked_clients import (
     NEVER_MS,
     OFFERED,
     ONCE,
+    WAITS,
     BlockedClientTable,
     Place,
 )
@@ -76,6 +78,16 @@ RETURNED_SECONDS: Final = 0.1
 has just declared the follower dead, the entry that says so arrives in that time."""
 WITHDRAW_SECONDS: Final = 1.0
 """How long a node waits for its own log to end the waits of clients that have left, before it withdraws them."""
+
+
+class BlockedInFront(Protocol):
+    """A client whose wait has begun, and of which only the compiled front knows."""
+
+    def answer(self, reply: Reply, /) -> bool:
+        """Send the reply; return False if the client has to be handed over for that."""
+
+    def hand_over(self) -> None:
+        """Have the client adopted."""
 
 
 class BlockedClient:
@@ -123,6 +135,8 @@ class BlockedClients:
         self._clients: dict[bytes, BlockedClient] = {}
         """By the name of the wait."""
         self._by_session: dict[Session, BlockedClient] = {}
+        self.in_front: dict[bytes, BlockedInFront] = {}
+        """By the name of the wait. Only the front adds and removes them."""
         self._late: dict[bytes, Reply] = {}
         """Replies that a follower keeps until it has applied every entry that it then knew to be committed."""
         self._snapshots = 0
@@ -147,21 +161,29 @@ class BlockedClients:
         table.on_refuse = self._refused
         table.on_due = self._arm
         table.on_taken = self._snapshot_installed
+        runner.before_admin_command = self.adopt_all
+        runner.stats.collectors.append(self.adopt_all)
 
     def wait(self, session: Session, spec: CommandSpec, args: Args) -> Pending:
         """Start a blocking command. The reply comes when there is data for it, or when it times out."""
         client = BlockedClient(session, spec, args, self._timers.now() - session.waited_s)
-        self._by_session[session] = client
-        session.add_recheck(self._recheck)
-        if spec.blocking is not None and spec.blocking.needs_key:
-            self._needed.add(session, spec.blocking.keys(args))
-        if spec.blocking is not None and spec.blocking.is_due is not None and (is_due := spec.blocking.is_due(args)):
-            self._due_keys.add(session, spec.blocking.keys(args), is_due)
+        self._register(client)
         if spec.blocking is not None and spec.blocking.fixed is not None:
             self._try_as_read(client)
         else:
             self._send(client)
         return client.pending
+
+    def _register(self, client: BlockedClient) -> None:
+        session, blocking, args = client.session, client.spec.blocking, client.args
+        assert blocking is not None
+        self._by_session[session] = client
+        session.add_recheck(self._recheck)
+        # The front does not check the arguments. If they are wrong, the command only gets its error.
+        if blocking.needs_key and blocking.may_wait(args):
+            self._needed.add(session, blocking.keys(args))
+            if blocking.is_due is not None and (is_due := blocking.is_due(args)):
+                self._due_keys.add(session, blocking.keys(args), is_due)
 
     def begin_pop(self) -> tuple[bytes, int]:
         """Return the name for a wait that the front sends, and the ``snapshots`` for ``adopt``. Hot path."""
@@ -183,16 +205,21 @@ class BlockedClients:
         client = BlockedClient(session, self._machine.table.spec_for(args), args, self._timers.now())
         client.name = wait[1]
         client.snapshots = self._snapshots - snapshots
-        self._by_session[session] = self._clients[client.name] = client
-        session.add_recheck(self._recheck)
+        self._clients[client.name] = client
+        self._register(client)
         # Its ACL rules may have changed since the front admitted the command.
         self._recheck(session)
         caller = self._internal.new_session(session.db)
         caller.waiting.append((1, partial(self._leader_replied, client.name)))
         return client.pending, caller
 
+    def adopt_all(self) -> None:
+        """Take over the clients that are blocked in the front, so that their sessions show it."""
+        for client in [*self.in_front.values()]:
+            client.hand_over()
+
     def waits(self, session: Session) -> bool:
-        """Return whether a session is blocked."""
+        """Return whether a session is blocked. One that the front has counts only after ``adopt_all``."""
         return session in self._by_session
 
     def has_found_no_data(self, session: Session) -> bool:
@@ -313,7 +340,8 @@ class BlockedClients:
         client.snapshots = 0
         self._clients[client.name] = client
         waited_ms = int((self._timers.now() - client.since_s) * 1000)
-        command = [PREFIX + client.spec.name.upper().encode(), client.name, b"%d" % waited_ms, *client.args]
+        name = client.spec.name.upper().encode()
+        command = [PREFIX + name, client.name, b"%d" % waited_ms, name, *client.args[1:]]
         self._ask_for(client, command, partial(self._leader_replied, client.name))
 
     def _is_offered(self, client: BlockedClient) -> bool:
@@ -397,7 +425,12 @@ class BlockedClients:
     # -- what applied entries report ----------------------------------------------------------------------------------
 
     def _ended(self, name: bytes, reply: Reply) -> None:
-        """Take the reply to a wait that has ended. The table reports the waits of all nodes."""
+        """Take the reply to a wait that has ended. The table reports the waits of all nodes. Hot path."""
+        if (in_front := self.in_front.get(name)) is not None:
+            if self._is_plain(reply) and in_front.answer(reply):
+                self._runner.write_answered(None)
+                return
+            in_front.hand_over()
         if name not in self._clients:
             return
         if type(reply) is ErrorReply:
@@ -415,6 +448,16 @@ class BlockedClients:
             age_ms = self._timers.wall_clock_ms() - self._machine.clock.stamp_ms
             self._timers.after(RETURNED_SECONDS if age_ms >= OLD_MS else 0, self._answer_late)
         self._late[name] = reply
+
+    def _is_plain(self, reply: Reply) -> bool:
+        """Return whether a reply only has to be sent, and at once."""
+        return (
+            self._status.node.is_leader
+            and type(reply) is not ErrorReply
+            and reply is not LEFT
+            and size_of(reply) <= SLICE_BYTES
+            and not self._runner.meter.logs_all
+        )
 
     def _has_only_copy(self, client: BlockedClient, reply: Reply) -> bool:
         """Return whether a reply has elements that the log does not keep, as for a wait that a sole voter has sent.
@@ -499,6 +542,7 @@ class BlockedClients:
 
     def _snapshot_installed(self) -> None:
         """End the waits that ended in entries which this node has skipped."""
+        self.adopt_all()
         self._snapshots += 1
         for name, client in list(self._clients.items()):
             client.snapshots += 1
@@ -520,6 +564,7 @@ class BlockedClients:
 
     def tidy(self) -> None:
         """End the waits of clients whose node is dead, whose stream has expired, or that have something to claim."""
+        self.adopt_all()
         self._needed.check()
         self._due_keys.check(self._timers.now())
         lives = self._table.lives
@@ -535,6 +580,7 @@ class BlockedClients:
 
     def end_all(self) -> None:
         """End all waits of this node, which is about to stop. Of what was served, only offers are pushed back."""
+        self.adopt_all()
         if self._is_withdrawal_due:
             self._withdraw()
         if self._clients or self._has_begun_pops or self._table.offer_count:
@@ -544,6 +590,7 @@ class BlockedClients:
 
     def take_undelivered(self) -> Args | None:
         """After ``end_all``, deliver no more replies. Return the command that puts back the elements of the rest."""
+        self.adopt_all()
         names = [*self._clients, *sorted(self.undelivered.withdrawing), *self._left_while_stopping]
         if not names:
             return None

@@ -25,7 +25,6 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from kvservice.commands.internal.blocked_clients import WAITS
 from kvservice.commands.internal.locks import LEAVE, LOCK
 from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.internal_client import InternalClient, InternalSession
@@ -34,6 +33,7 @@ from kvservice.errors import NotAppliedError, OutcomeUnknownError, RedanError, S
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
+from kvservice.state_machine.tables.blocked_clients import WAITS
 from kvservice.state_machine.tables.leases import LeaseTable
 
 RETRY_SECONDS: Final = 0.05

@@ -123,6 +123,8 @@ class Runner:
         """Called before each entry is applied."""
         self.on_answered: list[Callable[[], None]] = []
         """Called when the replies of an entry or a ReadIndex round have been delivered."""
+        self.before_admin_command: Callable[[], None] = unconnected()
+        """Called before a node command that may list, unblock or close other clients."""
         self.on_configuration: list[Callable[[Configuration], None]] = []
         self.on_restore: list[Callable[[InstallSnapshot], None]] = []
         self.on_write_answered: list[Callable[[Call | None], None]] = []
@@ -485,6 +487,8 @@ class Runner:
 
     def run_node_command(self, call: ServerCall, spec: CommandSpec, args: Args, arrived_ns: int) -> Reply | Pending:
         """Run and count a command about this node or the connection."""
+        if "admin" in spec.flags:
+            self.before_admin_command()
         timing = (call.session, arrived_ns, perf_counter_ns())
         # An EXEC is counted with its data commands (dispatch/clients/multi), and a WAIT by the follower that asks.
         meter = None if spec.name == "exec" or call.session.kind is REMOTE else self.meter

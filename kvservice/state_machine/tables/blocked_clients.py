@@ -75,6 +75,8 @@ DEADLINES_SPARE: Final = 64
 GIVEN_MAX: Final = 10_000
 GIVEN_MS: Final = 10_000
 """Before feature level 6, how many served replies are kept, and for how long."""
+UNSUMMED_MAX: Final = 256
+"""So many waits may lack their digest. In a busy queue, most end before anybody asks for it."""
 REFUSED_MAX: Final = 10_000
 """More than all clients of a node that has lost its leader. A refused wait arrives a few ms late at most."""
 
@@ -95,6 +97,8 @@ def is_null(reply: Reply) -> bool:
     return reply is None or reply is NULL_ARRAY
 
 
+WAITS: Final = Status(b"WAITS")
+"""What the log answers to a command that has blocked."""
 LEFT: Final = Status(b"LEFT")
 """The reply to a wait whose node is presumed dead. If the node is alive, it blocks the client again."""
 
@@ -133,6 +137,15 @@ class Wait(NamedTuple):
         return int(google_crc32c.value(repr((self.name, self.db, self.due_ms, [*self.command])).encode()))
 
 
+def wait_for(context: Context, spec: CommandSpec, name: bytes, command: Args, waited_ms: int) -> Wait:
+    """Return the wait of a blocking command that has already spent ``waited_ms`` of its timeout."""
+    blocking = spec.blocking
+    assert blocking is not None
+    timeout_ms = blocking.timeout_ms(command)
+    due_ms = context.clock.now_ms + max(1, timeout_ms - waited_ms) if timeout_ms else NEVER_MS
+    return Wait(name, context.db.index, due_ms, blocking.keys(command), command)
+
+
 class Given(NamedTuple):
     """The reply that a wait received."""
 
@@ -160,8 +173,9 @@ class BlockedClientTable:
         self._given: deque[Given] = deque()
         self._offers: dict[bytes, Given] = {}
         """By the name of the wait, in log order."""
-        self.digest = 0
-        """Sum of the digests of all waits and offers. Other replies enter the digest with those of their entry."""
+        self._digest = 0
+        self._unsummed: dict[bytes, Wait] = {}
+        """The waits that ``_digest`` does not include yet."""
         self.bytes_used = 0
         self._queued = 0
         """The number of keys of all waits."""
@@ -197,6 +211,14 @@ class BlockedClientTable:
         return name in self._waits
 
     @property
+    def digest(self) -> int:
+        """Sum of the digests of all waits and offers. Other replies enter the digest with those of their entry."""
+        return self._digest + sum([wait.digest for wait in self._unsummed.values()])
+
+    def _sum_up(self) -> None:
+        self._digest, self._unsummed = self.digest, {}
+
+    @property
     def key_count(self) -> int:
         """The number of keys that clients are blocked on."""
         return len(self._by_place)
@@ -215,34 +237,45 @@ class BlockedClientTable:
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 
+    def begin(self, context: Context, spec: CommandSpec, name: bytes, command: Args, waited_ms: int = 0) -> Reply:
+        """Block a client whose command has found nothing, and return WAITS. Raise Overloaded. Hot path."""
+        self.add(wait_for(context, spec, name, command, waited_ms), context.tables.level)
+        return WAITS
+
     def add(self, wait: Wait, level: int) -> None:
         """Add a client to the end of the queues of its keys. Raise Overloaded."""
-        queues, queued = len(self._by_place) + len(wait.keys), self._queued + len(wait.keys)
-        keys_bytes = queues * QUEUE_BYTES + queued * QUEUED_BYTES
-        if self.bytes_used + wait.cost > BYTES_MAX or (keys_bytes > KEYS_BYTES_MAX and level >= LEVEL_8):
+        keys, cost = len(wait.keys), wait.cost
+        keys_bytes = (len(self._by_place) + keys) * QUEUE_BYTES + (self._queued + keys) * QUEUED_BYTES
+        if self.bytes_used + cost > BYTES_MAX or (keys_bytes > KEYS_BYTES_MAX and level >= LEVEL_8):
             raise Overloaded("too many clients of the cluster wait for keys")
-        self._add(wait)
+        self._add(wait, cost)
         if len(self._waits) == 1:
             self.on_use()
 
-    def _add(self, wait: Wait) -> None:
-        self._waits[wait.name] = wait
-        for key in wait.keys:
-            self._by_place.setdefault((wait.db, key), OrderedDict())[wait.name] = wait
-        if wait.request_id:
-            self._by_request.setdefault(as_sent(wait.request_id), {})[wait.name] = wait
-        if wait.due_ms != NEVER_MS:
-            heappush(self._deadlines, (wait.due_ms, wait.name))
-            self._find_due()
+    def _add(self, wait: Wait, cost: int) -> None:
+        name, db, due_ms, keys, command = wait
+        self._waits[name] = self._unsummed[name] = wait
+        for key in keys:
+            if (waits := self._by_place.get((db, key))) is None:
+                waits = self._by_place[db, key] = OrderedDict()
+            waits[name] = wait
+        if command[0].startswith(ONCE) and wait.request_id:
+            self._by_request.setdefault(as_sent(wait.request_id), {})[name] = wait
+        if due_ms != NEVER_MS:
+            heappush(self._deadlines, (due_ms, name))
+            if due_ms < self.due_ms:
+                self._find_due()
         self._count(wait, 1)
-        self.bytes_used += wait.cost
-        self._queued += len(wait.keys)
-        self.digest += wait.digest
+        self.bytes_used += cost
+        self._queued += len(keys)
+        if len(self._unsummed) > UNSUMMED_MAX:
+            self._sum_up()
 
     def _count(self, wait: Wait, change: int) -> None:
         life = wait.life
-        self.lives[life] = self.lives.get(life, 0) + change
-        if not self.lives[life]:
+        if count := self.lives.get(life, 0) + change:
+            self.lives[life] = count
+        else:
             del self.lives[life]
 
     def end(self, name: bytes, reply: Reply) -> bool:
@@ -250,23 +283,25 @@ class BlockedClientTable:
         wait = self._waits.pop(name, None)
         if wait is None:
             return False
-        for key in wait.keys:
-            place = (wait.db, key)
-            waits = self._by_place.get(place)
+        _name, db, due_ms, keys, command = wait
+        for key in keys:
+            waits = self._by_place.get((db, key))
             # A key can appear twice in the command.
             if waits is not None and waits.pop(name, None) is not None and not waits:
-                del self._by_place[place]
-        if request_id := as_sent(wait.request_id):
+                del self._by_place[db, key]
+        if command[0].startswith(ONCE) and (request_id := as_sent(wait.request_id)):
             del self._by_request[request_id][name]
             if not self._by_request[request_id]:
                 del self._by_request[request_id]
         self._count(wait, -1)
         self.bytes_used -= wait.cost
-        self._queued -= len(wait.keys)
-        self.digest -= wait.digest
+        self._queued -= len(keys)
+        if self._unsummed.pop(name, None) is None:
+            self._digest -= wait.digest
         if len(self._deadlines) > 2 * len(self._waits) + DEADLINES_SPARE:
             self._rebuild_deadlines()
-        self._find_due()
+        if due_ms == self.due_ms != NEVER_MS:
+            self._find_due()
         if not self._waits:
             self.on_use()
         self.on_end(name, reply)
@@ -275,6 +310,8 @@ class BlockedClientTable:
     def _end_with_repetitions(self, wait: Wait, reply: Reply) -> None:
         """End a wait and all blocked retries of the same request."""
         self.end(wait.name, reply)
+        if not self._by_request:
+            return
         for other in [*self._by_request.get(as_sent(wait.request_id), {}).values()]:
             is_same_command = (other.db, other.command[2:]) == (wait.db, wait.command[2:])
             if is_same_command and is_same_id(other.request_id, wait.request_id):
@@ -292,9 +329,10 @@ class BlockedClientTable:
 
     def set_back(self, by_ms: int, _to_ms: int) -> None:
         """Let each wait keep its remaining time and its place in line."""
+        self._sum_up()
         for wait in each_of([wait for wait in self._waits.values() if wait.due_ms != NEVER_MS]):
             self._waits[wait.name] = earlier = wait._replace(due_ms=wait.due_ms - by_ms)
-            self.digest += earlier.digest - wait.digest
+            self._digest += earlier.digest - wait.digest
             for key in wait.keys:
                 self._by_place[wait.db, key][wait.name] = earlier
             if wait.request_id:
@@ -423,7 +461,7 @@ class BlockedClientTable:
         """Keep a reply for the case that it cannot be delivered."""
         if given.wait.name.endswith(OFFERED) and not isinstance(given.reply, ErrorReply):
             self._offers[given.wait.name] = given
-            self.digest += given.wait.digest
+            self._digest += given.wait.digest
         else:
             self._given.append(given)
         if not given.may_be_delivered:
@@ -475,7 +513,7 @@ class BlockedClientTable:
         """Remove and return the offered reply of a wait, if there is one."""
         given = self._offers.pop(name, None)
         if given is not None:
-            self.digest -= given.wait.digest
+            self._digest -= given.wait.digest
             self._count(given.wait, -1)
         return given
 
@@ -537,14 +575,15 @@ class BlockedClientTable:
                 wait = _wait_of(record)
                 if wait.name in self._waits:
                     raise ValueError("a blocked client occurs twice")
-                self._add(wait)
+                self._add(wait, wait.cost)
 
     def take(self, other: BlockedClientTable) -> None:
         """Replace the content with that of another table."""
         self._waits, self._by_place, self.lives = other._waits, other._by_place, other.lives
         self._given, self._refused, self._by_request = other._given, other._refused, other._by_request
         self._deadlines, self.due_ms, self._offers = other._deadlines, other.due_ms, other._offers
-        self.digest, self.bytes_used, self._queued = other.digest, other.bytes_used, other._queued
+        self._digest, self._unsummed = other._digest, other._unsummed
+        self.bytes_used, self._queued = other.bytes_used, other._queued
         self.on_use()
         self.on_due()
         self.on_taken()

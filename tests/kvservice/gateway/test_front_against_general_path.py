@@ -31,7 +31,11 @@ READS = (
     "GET {s}", "GET grown", "MGET {s} {l}", "HGETALL {h}", "LRANGE {l} 0 -1", "LRANGE long 0 -1", "SMEMBERS set",
     "ZREVRANGE {z} 0 9 WITHSCORES", "HGET {s} f", "PTTL {s}",
 )  # fmt: skip
-POPS = ("BRPOP {l} 0", "blpop {l} {l} 1", "BZPOPMIN {z} 0.5", "BZPOPMAX {z} {z} 0", "BRPOP {l} soon")
+POPS = (
+    "BRPOP {l} 0", "blpop {l} {l} 1", "BZPOPMIN {z} 0.5", "BZPOPMAX {z} {z} 0", "BRPOP {l} soon",
+    "XREADGROUP GROUP g c{n} COUNT 2 BLOCK 500 STREAMS x >", "xreadgroup group g block count 1 streams x >",
+    "XREADGROUP GROUP none c COUNT 1 BLOCK 0 STREAMS x >",
+)  # fmt: skip
 MOVES = ("BRPOPLPUSH {l} {l} 1", "BLMOVE {l} {l} LEFT RIGHT 1")
 SETTINGS = ("maxmemory 1", "maxmemory 1gb", "maxmemory 1gb", "maxmemory 0", "notify-keyspace-events KA")
 
@@ -86,17 +90,18 @@ def run_story(member, seed):
     node.replica.pipeline_parts.learn = lambda *_arguments, **_options: None
     operator, subscriber, *clients = [member.connect() for _ in range(10)]
     member.ask(operator, "APPEND grown a", "APPEND grown b", "RPUSH long" + " e" * 1100)
+    member.ask(operator, "XGROUP CREATE x g 0 MKSTREAM")
     member.ask(subscriber, "PSUBSCRIBE __key*")
     for client in clients[::2]:
         member.ask(client, "HELLO 3")
     for _ in range(150):
-        idle = [client for client in clients if not client.connection.holds]
+        idle = [client for client in clients if not (client.connection.holds or client.connection.has_batched_pop)]
         senders = rng.sample(idle, min(len(idle), rng.randint(1, 3)))
         for client in senders:
             # A move that is refused uses up the name of a wait only in the front, and the logs would differ in that.
             commands = some_input(rng, POPS if node.config.maxmemory == 1 else POPS + MOVES)
             client.send(commands)
-            if commands[0][0].upper().startswith(b"B") and rng.random() < 0.3:
+            if commands[0][0].upper().startswith((b"B", b"XREADGROUP")) and rng.random() < 0.3:
                 client.leave() if rng.random() < 0.3 else client.send([[b"PING"]])
         member.turn()
         if rng.random() < 0.1:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.commands.internal.blocked_clients import WAITS
 from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables import locks
+from kvservice.state_machine.tables.blocked_clients import WAITS
 from kvservice.state_machine.tables.leases import LeaseTable
 from tests.kvservice.fake_node import FakeNode
 from tests.kvservice.state_machine.tables.test_cluster_settings import copy_of
