@@ -29,7 +29,7 @@ from kvservice.protocol.origins import ANSWER_BYTES_MAX, Places, marked
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import LEADER_ONLY, REMOTE, Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
-from kvservice.state_machine.draft import DraftEntry
+from kvservice.state_machine.draft_entry import DraftEntry
 
 COMMAND_BYTES: Final = 100
 """The estimated memory of a write beyond its bytes: objects and a dictionary entry."""

@@ -49,7 +49,7 @@ from replication.feature_level import OLDEST_LEVEL
 from replication.wiring import unconnected
 
 UNCHECKED: Final = (Mode.NODE, Mode.DELEGATED)
-"""The modes in which the caller has checked the slot, or the command uses no key. So it is with DRAFT."""
+"""The modes in which the caller has checked the slot, or the command uses no key."""
 FEW_COMMANDS: Final = 10
 """For more commands of a transaction, it pays to add up those of one name before they enter the statistics."""
 
@@ -335,18 +335,10 @@ class Machine:
     ) -> list[Reply]:
         """Run commands in order and return their replies. Hot path.
 
-        This is the only Python code that calls a command's function. Its compiled counterparts are
-        ``SpecTable.call`` and, for scripts, ``PlainCalls.run``.
+        Only ``SpecTable.call`` and, for scripts, ``Draft._run`` call a command's function too.
         ``context`` is the first argument of the functions. With a ``meter``, the commands are counted and timed.
         Fewer replies than commands mean that the next command has to run with a log entry (``TimestampNeeded``).
         """
-        if mode is DRAFT:
-            # A ``redis.call`` needs none of the steps below.
-            assert not isinstance(specs, list)
-            try:
-                return [specs.run(context, commands[0])]
-            except Exception as error:
-                return [self.error_reply(specs, error, mode)]
         waits, budget = self.ready_keys.waits, self.replies
         each_spec = each(specs) if isinstance(specs, list) else repeat(specs)
         replies: list[Reply] = []

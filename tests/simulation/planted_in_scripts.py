@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.scripts.runs import ScriptRuns
+from kvservice.dispatch.scripts.lua_runs import LuaRuns
 from kvservice.dispatch.scripts.scheduler import ScriptScheduler
-from kvservice.state_machine.draft import DraftEntry
+from kvservice.state_machine.draft_entry import DraftEntry
 from kvservice.state_machine.journal import Journal, _BlockedClients
 from tests.simulation.planted_between_paths import edited
 
@@ -67,7 +67,7 @@ def runs_scripts_before_the_log_is_applied() -> Iterator[None]:
 @contextmanager
 def keeps_the_writes_of_a_killed_script() -> Iterator[None]:
     """A killed script is told that nothing was done, but its writes are logged."""
-    with edited(ScriptRuns, "_failed", "self._draft.rewind(written)", "pass"):
+    with edited(LuaRuns, "_failed", "self._draft.rewind(written)", "pass"):
         yield
 
 
@@ -81,7 +81,7 @@ def lets_scripts_change_committed_values() -> Iterator[None]:
 @contextmanager
 def journals_no_expiry_times() -> Iterator[None]:
     """The journal saves the value of a key, but not its expiry time."""
-    with edited(Journal, "save", "None if expiry_times is None else expiry_times.get(key)", "None"):
+    with edited(Journal, "save", "db.stored_expiry(slot, key)", "None"):
         yield
 
 

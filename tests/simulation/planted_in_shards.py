@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 from kvservice.commands.internal import shard_moves, shard_plans
 from kvservice.dispatch.clients.undelivered import UndeliveredElements
-from kvservice.dispatch.scripts import runs
+from kvservice.dispatch.scripts import lua_runs
 from kvservice.shards import relay
 from kvservice.shards.fencing import Fencing
 from kvservice.shards.mover import Mover
@@ -144,7 +144,7 @@ FIELDS = MOVING._replace(field_clients=3)
 LOST = ("only own keys", "linearizability", "equal states", "a request id counts once")
 MISTAKES: Final = {
     "checks ownership only at admission": Mistake(lambda: _unchecked_in(machine), LOST, RACING),
-    "runs a script unchecked": Mistake(lambda: _unchecked_in(runs), LOST, RACING),
+    "runs a script unchecked": Mistake(lambda: _unchecked_in(lua_runs), LOST, RACING),
     "takes a parcel whatever its epoch": Mistake(
         lambda: rewritten(shard_moves._add_part, "table.epochs[slot] >= epoch", "table.owns(slot)"),
         ("one owner",),

@@ -1,7 +1,10 @@
+# cython: nonecheck=True, annotation_typing=False
 """``redis.call``: checks a command that a script calls, runs it on the draft, and counts it.
 
-Guarantees: a script runs no command that its caller, or its own flags, would not allow. Its commands have the same size
-limits as those of a client. What it writes, and the memory that this adds, are bounded.
+A short command that admission calls plain, and whose keys are certainly open to the script, runs at once.
+dispatch/scripts/refusals decides about all others.
+
+Guarantees: what a script writes, and the memory that this adds, are bounded.
 Leaves to the caller: undoing the writes of a script that has raised NoRoom (dispatch/scripts/runs).
 Reference: Redis ``script.c``, scriptCall.
 """
@@ -9,102 +12,90 @@ Reference: Redis ``script.c``, scriptCall.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
-from time import perf_counter_ns
-from typing import Final, Protocol
+from sys import maxsize
+from typing import Final
 
-from kvservice.commands.base.lookup import raw_of
+import cython
+
 from kvservice.commands.generic.keys import selected_database
 from kvservice.commands.scripting.scripts import Work
-from kvservice.dispatch.admission.rules import too_new
 from kvservice.dispatch.limits.growth import StoredSizes, grows_string
-from kvservice.dispatch.scripts.commands_compiled import PlainCalls
+from kvservice.dispatch.scripts.ports import Host
+from kvservice.dispatch.scripts.refusals import (
+    KEEPS_TOO_MUCH,
+    UNKNOWN,
+    NoRoom,
+    Refusals,
+    TooMuchWritten,
+    is_plain_in_script,
+)
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
-from kvservice.errors import CrossSlot, NotWithShards, OutOfMemory, RedanError, RequestError
-from kvservice.keyspace.slots import NO_SLOT
-from kvservice.node.acl.prefixes import PrefixesBySpec
+from kvservice.errors import OutOfMemory, RedanError, RequestError
+from kvservice.keyspace.database_compiled import is_covered
+from kvservice.keyspace.slots import slot_of
+from kvservice.node.acl.prefixes import EVERY_KEY, Prefixes, PrefixesBySpec
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, unknown_command
 from kvservice.protocol.unsupported_types import unsupported_type
-from kvservice.settings.config import Config
-from kvservice.settings.size_limits import SMALL_VALUE_BYTES
-from kvservice.state_machine.draft import Draft
-from kvservice.state_machine.slot_check import OF_ALL_KEYS, slot_of_command
+from kvservice.state_machine.draft import Draft, FixedKeys, bytes_in
+from kvservice.state_machine.slot_check import OF_ALL_KEYS
 
-UNKNOWN: Final = RequestError("Unknown Redis command called from script")
-WRONG_COUNT: Final = RequestError("Wrong number of args calling Redis command from script")
-KEEPS_TOO_MUCH: Final = (
-    "the node has too little memory to keep the old values of the keys that the script changes; none of it was applied"
-)
-NOT_ALLOWED: Final = RequestError("This Redis command is not allowed from script")
-READ_ONLY: Final = RequestError("Write commands are not allowed from read-only scripts.")
-OTHER_SLOT: Final = (
-    "Script attempted to access keys that do not hash to the same slot; with shards, give them one hash tag"
-)
-NO_KEYS_DECLARED: Final = "Script attempted to access a key without declaring any; with shards, pass one in KEYS"
+if not cython.compiled:
+    from time import perf_counter_ns as now_ns
 
 MAY: Final = b"REDAN.MAY"
 """The engine passes ``redis.acl_check_cmd`` as this command."""
 
 
-class TooMuchWritten(RequestError):  # noqa: N818 - named like the other errors
-    """The writes of a script do not fit into an entry of the log."""
-
-    grpc_status = "RESOURCE_EXHAUSTED"
-    reason = "SCRIPT_WRITES_TOO_MUCH"
-    default_text = "the script writes more than script-write-bytes-max allows; none of it was applied"
-
-
-class NoRoom(Exception):  # noqa: N818 - not an error yet
-    """A command does not fit into its batch. It gets ``refusal`` only if it does not fit into an empty one either."""
-
-    def __init__(self, refusal: RedanError) -> None:
-        self.refusal = refusal
-
-
-class Host(Protocol):
-    """What the commands of scripts need of the node (dispatch/scripts/host)."""
-
-    config: Config
-    disk_refusal: OutOfMemory | None
-    """The error for writes that add data, if what the running batch is short of is disk space."""
-
-    def observer_for(self, session: Session) -> Callable[[int, CommandSpec, Args], None] | None:
-        """Return what must learn the database and each command of a session's script; None if nothing must."""
-
-    def prefixes_for(self, session: Session) -> PrefixesBySpec:
-        """Return the keys that a restricted session may access with each command."""
-
-    @property
-    def string_bytes_max(self) -> int:
-        """The length to which a command may grow a string."""
-
-    def refusal_of_growth(
-        self, added_bytes: int, largest_bytes: int, string_bytes: int, stored_bytes: int
-    ) -> RedanError | None:
-        """Return why the writes of one entry may not add so much memory, of which some is in the databases now."""
-
-    def run_node_command(self, db: int, spec: CommandSpec, args: Args) -> Reply:
-        """Run a command about the node, such as INFO."""
-
-
 class _Usage:
     """A command that scripts call, and how often it ran since the statistics were last updated."""
 
-    __slots__ = ("calls", "is_plain", "spec", "spent_ns")
+    __slots__ = (
+        "allowed", "arity_max", "arity_min", "calls", "deny_oom", "has_no_keys", "is_publish", "is_write", "keys",
+        "may_grow", "prefixes", "runs_on_node", "spec", "spent_ns",
+    )  # fmt: skip
 
     def __init__(self, spec: CommandSpec) -> None:
         self.spec = spec
-        self.is_plain = (
-            spec.is_data
-            and not (spec.subcommands or spec.check_growth or spec.blocking or "noscript" in spec.flags)
-            and not spec.uses_index
-            and spec.name not in ("select", *SORTS)
-        )
-        """Whether its name and its size alone say that it may run."""
+        self.arity_min, self.arity_max = spec.arity_min, spec.arity_max
+        self.is_write, self.deny_oom = spec.is_write, spec.deny_oom
+        self.may_grow = spec.sizes_after is not None and (spec.deny_oom or not spec.moves_data)
+        self.runs_on_node = not spec.is_data or spec.name == "select"
+        self.is_publish = spec.name == "publish"
+        has_positions = spec.find_keys is None and spec.slot_keys is None
+        self.keys = FixedKeys(spec) if has_positions and spec.keys.first == 1 else None
+        self.has_no_keys = has_positions and spec.keys.first == 0 and spec.name not in OF_ALL_KEYS
+        self.prefixes: PrefixesBySpec | None = None
+        """Those of the last restricted user who has called it."""
+        self.allowed: tuple[Prefixes, ...] = ()
+        """What each selector of that user allows."""
         self.calls = self.spent_ns = 0
+
+    def is_in_slot(self, args: list[bytes], slot: int) -> bool:
+        """Return True only if the command has no key in another slot."""
+        if self.keys is None:
+            return self.has_no_keys
+        at, end = 1, self.keys.end_in(args)
+        while at < end and slot_of(args[at]) == slot:
+            at += self.keys.step
+        return at >= end
+
+    def is_allowed_by(self, args: list[bytes], prefixes: PrefixesBySpec) -> bool:
+        """Return True only if a restricted user may run the command."""
+        if prefixes is not self.prefixes:
+            self.allowed, self.prefixes = prefixes.of_each_selector(self.spec), prefixes
+        for allowed in self.allowed:
+            if self.keys is not None:
+                at, end = 1, self.keys.end_in(args)
+                while at < end and is_covered(allowed, args[at]):
+                    at += self.keys.step
+                if at >= end > 1:
+                    return True
+            elif is_covered(allowed, args[1]) if self.is_publish else self.has_no_keys and allowed is EVERY_KEY:
+                return True
+        return False
 
 
 class ScriptCommands:
@@ -115,6 +106,7 @@ class ScriptCommands:
         self._table = table
         self._stats = stats
         self._host = host
+        self._refusals = Refusals(draft, host)
         self._usages: dict[CommandSpec, _Usage] = {}
         self._plain_by_name: dict[bytes, _Usage] = {}
         """The plain commands seen so far, by name in upper or lower case."""
@@ -125,22 +117,17 @@ class ScriptCommands:
         self._slot: int | None = None
         self._prefixes: PrefixesBySpec | None = None
         """The keys that the script's user may access; None if it is unrestricted."""
-        self._checks_each = False
-        """Whether plain commands need checks too. ``PlainCalls`` makes all but that for memory itself."""
+        self._is_read_only = False
         self.has_written = False
         """Whether the script has written. It is then no longer refused for lack of memory."""
         self.last_error: ErrorReply | None = None
         """The last error that the script got, which the statistics have counted."""
-        self._plain_calls = PlainCalls(self, draft)
-        self.call: Callable[[list[bytes], int], Reply] = self._plain_calls.call
-        """Runs a command that the script calls. Raises NoRoom."""
         self.begin_batch(0, is_short_of_memory=False)
 
     def begin_batch(self, admitted_bytes: int, *, is_short_of_memory: bool) -> None:
         """Reset the bounds. ``admitted_bytes``: the size of a write at the start that was admitted by itself."""
-        config = self._host.config
-        self._written_bytes_max = config.script_write_bytes_max + admitted_bytes
-        self._short_bytes = config.key_bytes_max if config.key_bytes_max < SMALL_VALUE_BYTES else SMALL_VALUE_BYTES
+        self._written_bytes_max = min(self._host.config.script_write_bytes_max + admitted_bytes, maxsize)
+        self._short_bytes = self._refusals.short_bytes
         self.is_short_of_memory = is_short_of_memory
         self.added_bytes = self._largest_bytes = 0
         """Memory that writes like SETRANGE and COPY have added, and the most that one of them has."""
@@ -149,31 +136,54 @@ class ScriptCommands:
         """Take the calls of a script from now on. Hot path. ``slot``: with shards, the only one that it may use."""
         self._session = session
         self._work = work
+        self._is_read_only = work.read_only
         self._observer = self._host.observer_for(session)
         self._slot = slot
         self._prefixes = None if session.forbids is None else self._host.prefixes_for(session)
         self.has_written = False
         self.last_error = None
-        is_restricted = self._prefixes is not None or self._slot is not None
-        self._checks_each = self.is_short_of_memory or is_restricted or self._observer is not None
-        self._plain_calls.update_checks()
+
+    def call(self, args: list[bytes], _protocol: int) -> Reply:
+        """Run a command that the script calls. Hot path. Raise NoRoom."""
+        return self._call(args)
+
+    def _call(self, args: list[bytes]) -> Reply:
+        usage = self._plain_by_name.get(args[0])
+        if usage is None or not self._needs_no_check(usage, args):
+            return self._check_and_run(args)
+        reply = self._run(usage, args)
+        if self._observer is not None:
+            self._observer(self._draft.context.db.index, usage.spec, args)
+        return reply
+
+    def _needs_no_check(self, usage: _Usage, args: list[bytes]) -> bool:
+        """Return True only if a plain command is certain not to be refused."""
+        return (
+            usage.arity_min <= len(args) <= usage.arity_max
+            and bytes_in(args) <= self._short_bytes
+            and not (usage.is_write and self._is_read_only)
+            and not (usage.deny_oom and self.is_short_of_memory)
+            and (self._slot is None or usage.is_in_slot(args, self._slot))
+            and (self._prefixes is None or usage.is_allowed_by(args, self._prefixes))
+        )
 
     def _check_and_run(self, args: list[bytes]) -> Reply:
-        """Run any command that the script calls. ``PlainCalls`` calls this for those that it cannot run itself."""
         if args[0] == MAY:
             return self._may(args[1:])
         spec = self._table.find(args[0])
         if spec is not None and spec.runs_as:
             return self._check_and_run([spec.runs_as, *args[1:]])
-        # Plain calls skip the check of the feature level, which never falls.
-        is_plain = spec is not None and self._usage_of(spec).is_plain and spec.level <= self._draft.level
-        if spec is not None and is_plain and (args[0].isupper() or args[0].islower()):
+        # The feature level never falls. Mixed case has too many spellings to keep them all.
+        if spec is not None and is_plain_in_script(spec, self._draft.level) and args[0] in self._table.by_name:
             self._plain_by_name[args[0]] = self._usage_of(spec)
         if spec is not None and spec.subcommands and len(args) > 1:
             spec = spec.subcommands.get(args[1].upper())
         if spec is None:
             return self._reject(None, unknown_command(args) if unsupported_type(args[0]) else UNKNOWN)
-        if (error := self._refusal(spec, args)) is not None:
+        error = self._refusals.of(spec, args, self._session, self._work, self._slot)
+        if error is None and spec.deny_oom and self.is_short_of_memory:
+            error = self._refusal_of_memory()
+        if error is not None:
             return self._reject(spec, error)
         db = self._draft.context.db
         scoped = self._prefixes.scoped(spec, args) if spec.uses_index and self._prefixes is not None else args
@@ -187,63 +197,13 @@ class ScriptCommands:
         self.last_error = ErrorReply(error)
         return self.last_error
 
-    def _refusal(self, spec: CommandSpec, args: Args) -> RedanError | None:
-        """Return why the script may not run a known command, or None. Raise NoRoom."""
-        if not spec.arity_min <= len(args) <= spec.arity_max:
-            return WRONG_COUNT
-        if "noscript" in spec.flags:
-            return NOT_ALLOWED
-        if spec.level > self._draft.level:
-            return too_new(spec)
-        if spec.is_write and self._work.read_only:
-            return READ_ONLY
-        forbids = self._session.forbids
-        if forbids is not None and (forbidden := forbids(spec, args, in_script=True)) is not None:
-            return RequestError(f"ACL failure in script: {forbidden.text}")
-        if self._slot is not None and (outside := self._refusal_of_slot(spec, args)) is not None:
-            return outside
-        if spec.blocking is not None and spec.blocking.waits is not None and spec.blocking.waits(args):
-            name = args[0].decode("utf-8", "surrogateescape")
-            return RequestError(f"{name} command is not allowed with BLOCK option from scripts")
-        if spec.is_data and (error := self._refusal_of_size(spec, args)) is not None:
-            return error
-        if spec.deny_oom and self.is_short_of_memory:
-            if not (self.has_written or self._work.allows_oom):
-                return self._host.disk_refusal or OutOfMemory()
-            # A script may exceed maxmemory, as in Redis. A disk cannot be exceeded, so the script is undone.
-            if self._host.disk_refusal is not None:
-                raise NoRoom(self._host.disk_refusal)
-        return None
-
-    def _refusal_of_slot(self, spec: CommandSpec, args: Args) -> RedanError | None:
-        """Return why a command is outside the script's slot. Never MOVED: the client would run the script again."""
-        if spec.name in OF_ALL_KEYS:
-            return NotWithShards(f"with shards, {spec.name.upper()} would reach only one of them; send it by itself")
-        try:
-            if slot_of_command(spec, args) in (NO_SLOT, self._slot):
-                return None
-        except CrossSlot:
-            pass
-        except NotWithShards as error:
-            return error
-        return NotWithShards(NO_KEYS_DECLARED if self._slot == NO_SLOT else OTHER_SLOT)
-
-    def _refusal_of_size(self, spec: CommandSpec, args: Args) -> RedanError | None:
-        config = self._host.config
-        db = self._draft.context.db
-        try:
-            if sum(map(len, args)) > self._short_bytes:
-                if (longest := max(map(len, spec.keys_of(args)), default=0)) > config.key_bytes_max:
-                    return RequestError(f"key is {longest} bytes long, allowed are 0..{config.key_bytes_max}")
-                # A low limit applies only to what clients send.
-                allowed = max(config.value_bytes_max, SMALL_VALUE_BYTES)
-                if spec.is_write and (longest := max(map(len, args))) > allowed:
-                    text = f"the script writes a value of {longest} bytes, and the limit is {allowed} (value-bytes-max)"
-                    raise NoRoom(TooMuchWritten(f"{text}; none of it was applied"))
-            if spec.check_growth is not None:
-                spec.check_growth(args, lambda key: len(raw_of(db.get(key))), self._host.string_bytes_max)
-        except RequestError as refused:
-            return refused
+    def _refusal_of_memory(self) -> RedanError | None:
+        """Return why the script may not add data while the node is short of memory, or None. Raise NoRoom."""
+        if not (self.has_written or self._work.allows_oom):
+            return self._host.disk_refusal or OutOfMemory()
+        # A script may exceed maxmemory, as in Redis. A disk cannot be exceeded, so the script is undone.
+        if self._host.disk_refusal is not None:
+            raise NoRoom(self._host.disk_refusal)
         return None
 
     def _may(self, args: list[bytes]) -> Reply:
@@ -264,32 +224,31 @@ class ScriptCommands:
     def _run(self, usage: _Usage, args: Args) -> Reply:
         spec = usage.spec
         draft = self._draft
-        started_ns = perf_counter_ns()
-        if spec.is_write:
-            if spec.sizes_after is not None:
+        started_ns = now_ns()
+        if usage.is_write:
+            if usage.may_grow:
                 self._count_growth(spec, args)
             reply = draft.write(spec, args)
             if draft.size_bytes > self._written_bytes_max:
                 self.check_written()
-        elif usage.is_plain or (spec.is_data and spec.name != "select"):
-            reply = draft.read(spec, args)
-        else:
+        elif usage.runs_on_node:
             reply = self._run_on_node(spec, args)
+        else:
+            reply = draft.read(spec, args)
         if not usage.calls:
             self._used.append(usage)
         usage.calls += 1
-        usage.spent_ns += perf_counter_ns() - started_ns
+        usage.spent_ns += now_ns() - started_ns
         if type(reply) is ErrorReply:
             self._stats.failed(spec, reply.cause)
             self.last_error = reply
-        elif spec.is_write:
+        elif usage.is_write:
             self.has_written = True
         return reply
 
     def refuse_writes(self) -> None:
         """Let the next write of this batch raise NoRoom, because the node is about to run out of memory."""
         self._written_bytes_max = -1
-        self._plain_calls.update_checks()
 
     def check_written(self) -> None:
         """Raise NoRoom if the draft has become too large."""
@@ -318,10 +277,11 @@ class ScriptCommands:
         """Count the memory that a write is about to add, here and then on every node. Raise NoRoom."""
         sizes_after, size_at = spec.sizes_after, StoredSizes(self._draft.context.db)
         assert sizes_after is not None
-        more_bytes = 0
-        # A command with wrong arguments fails when it runs, and adds nothing.
-        with suppress(RequestError):
+        try:
             more_bytes = sum([size - size_at(key) for key, size in sizes_after(args, size_at).items()])
+        except RequestError:
+            # A command with wrong arguments fails when it runs, and adds nothing.
+            return
         if more_bytes > 0:
             added_bytes = self.added_bytes + more_bytes
             largest_bytes = max(self._largest_bytes, more_bytes)
@@ -341,10 +301,9 @@ class ScriptCommands:
     def update_statistics(self) -> int:
         """Add the commands that have run since the last call; return the nanoseconds that the writes took."""
         write_ns = 0
-        self._plain_calls.update_usages()
         for usage in self._used:
             self._stats.ran(usage.spec, usage.calls, usage.spent_ns, usage.spent_ns // usage.calls // 1000)
-            if usage.spec.is_write:
+            if usage.is_write:
                 write_ns += usage.spent_ns
             usage.calls = usage.spent_ns = 0
         self._used.clear()

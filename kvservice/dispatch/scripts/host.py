@@ -19,8 +19,8 @@ from kvservice.dispatch.limits.reserved_memory import LARGE_BYTES, ReservedMemor
 from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.limits.write_limits import Growth
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.scripts.commands import NOT_ALLOWED
 from kvservice.dispatch.scripts.parts import CallInParts
+from kvservice.dispatch.scripts.refusals import NOT_ALLOWED
 from kvservice.dispatch.scripts.scheduler import NotBusy
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError, TransactionAborted

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from kvservice.dispatch.limits.pipeline_parts import FIRST_OTHERS
-from kvservice.dispatch.scripts import runs
+from kvservice.dispatch.scripts import lua_runs
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.tables.scripts import script_digest
 from replication.errors import OutcomeUnknown
@@ -248,7 +248,7 @@ def test_quick_scripts_of_batch_are_counted_with_their_own_times_and_slow_or_fai
         return run_lua(task, call)
 
     monkeypatch.setattr(host, "run_lua", run_for_given_time)
-    monkeypatch.setattr(runs, "perf_counter_ns", lambda: clock_ns[0])
+    monkeypatch.setattr(lua_runs, "perf_counter_ns", lambda: clock_ns[0])
     for source, microseconds in ((COUNT, 10), (COUNT, 50_000), (b"error('no')", 5), (COUNT, 1000)):
         client = node.connect()
         client.connection.address = "127.0.0.1:1"

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from kvservice.dispatch.forwarding import forwarded
-from kvservice.dispatch.scripts.commands import NoRoom
+from kvservice.dispatch.scripts.refusals import NoRoom
 from kvservice.errors import Busy, Loading, Overloaded
 from kvservice.grpc.session import ApiSession
 from kvservice.protocol.reply import ErrorReply, Reply

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.dispatch.scripts.commands import TooMuchWritten
+from kvservice.dispatch.scripts.refusals import TooMuchWritten
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.state_machine.tables.libraries import Libraries
 from tests.kvservice.fake_node import FakeNode, texts

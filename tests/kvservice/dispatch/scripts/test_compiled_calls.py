@@ -1,7 +1,8 @@
-"""The compiled paths of ``redis.call`` and of the undo journal, beside the Python ones."""
+"""``redis.call`` does the same with and without its shortcut for plain commands, and what a follower does in replay."""
 
 from __future__ import annotations
 
+import re
 import sys
 from random import Random
 from types import SimpleNamespace
@@ -24,7 +25,6 @@ from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_resp3
 from kvservice.protocol.session import Session
 from kvservice.settings.config import Config
-from kvservice.state_machine import journal
 from kvservice.state_machine.draft import Draft
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
@@ -36,6 +36,7 @@ from tests.kvservice.state_machine.test_draft import (
     check_accounting,
     check_expiry_index,
     chunks,
+    exact_state,
     new_machine,
 )
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed
@@ -64,14 +65,16 @@ def session_of(number):
 
 
 class Node:
-    """A machine that runs the calls of scripts, on the compiled paths or on the Python ones."""
+    """A machine that runs the calls of scripts, and a follower that replays their entries."""
 
-    def __init__(self, *, is_compiled):
+    def __init__(self, *, has_shortcut):
         self.observed = Observed(new_machine())
         self.machine, self.stats = self.observed.machine, Stats(Config())
         self.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         self.draft = Draft(self.machine, self.machine.new_context())
-        self.exchanger = journal.exchange_keys if is_compiled else journal._exchange_keys
+        self.is_plain = called.is_plain_in_script if has_shortcut else lambda _spec, _level: False
+        self.follower = Observed(new_machine())
+        self.follower.machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
         host = SimpleNamespace(
             config=Config(),
             disk_refusal=None,
@@ -82,13 +85,12 @@ class Node:
             run_node_command=lambda *_command: None,
         )
         self.commands = called.ScriptCommands(self.draft, TABLE, self.stats, host)
-        if not is_compiled:
-            self.commands.call = lambda args, _protocol: self.commands._check_and_run(args)
 
     def run(self, stamp_ms, scripts):
         """Run each script in a slice of its own and apply their entry; return all that was seen on the way."""
         draft, commands, seen = self.draft, self.commands, []
-        with patch.object(journal, "exchange_keys", self.exchanger):
+        before = exact_state(self.machine)
+        with patch.object(called, "is_plain_in_script", self.is_plain):
             draft.begin(stamp_ms, follows_watches=False)
             commands.begin_batch(0, is_short_of_memory=False)
             for is_read_only, user, slot, calls in scripts:
@@ -98,21 +100,25 @@ class Node:
                     seen += [self.call(args) for args in calls]
                 commands.update_statistics()
                 seen.append(self.state())
+            assert exact_state(self.machine) == before
             entry = draft.finish()
             seen.append((replace(entry, journal=entry.journal is None), draft.misses))
             seen.append(apply_entry(self.observed, stamp_ms, entry.payload, lambda: entry.apply(self.machine)))
+        replayed = apply_entry(
+            self.follower, stamp_ms, entry.payload, lambda: self.follower.machine.replay(entry.payload)
+        )
+        assert replayed == seen[-1]
         return [*seen, self.state()]
 
     def call(self, args):
         commands, saved = self.commands, self.draft.journal
         reply = encode_resp3([commands.call(list(args), 2)])
         images = [
-            {key: (value is None or content_of(value), expiry_ms) for key, (value, expiry_ms) in images.items()}
+            {key: (content_of(each.value), each.expiry_ms, each.is_copied) for key, each in images.items()}
             for images in saved._images.values()
         ]
         sizes = self.draft.size_bytes, saved.saved_bytes, commands.added_bytes
-        copied = {db.index: {*keys} for db, keys in saved._copied.items()}
-        return args, reply, commands.has_written, commands.last_error, sizes, images, copied, {*saved._slots}
+        return args, reply, commands.has_written, commands.last_error, sizes, images
 
     def state(self):
         counts = {spec.name: (each.calls, each.rejected, each.failed) for spec, each in self.stats.public_commands()}
@@ -125,16 +131,17 @@ class Node:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
-def test_redis_call_from_lua_has_same_effect_in_c_extension_and_python_for_random_commands(seed, monkeypatch):
+def test_redis_call_from_lua_has_same_effect_with_and_without_shortcut_and_in_replay(seed, monkeypatch):
     """Seed 1 has indexes of large slots, seed 2 the sorted index, seed 3 keyspace events, and seed 4 restrictions."""
-    rng, nodes = Random(seed), [Node(is_compiled=True), Node(is_compiled=False)]
+    rng, nodes = Random(seed), [Node(has_shortcut=True), Node(has_shortcut=False)]
     names = rng.sample(EVERY_COMMAND, 40)
     if seed == 1:
         monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 1)
         monkeypatch.setattr(database, "LARGE_SLOT_KEYS", 2)
     for node in nodes:
         events = b"AKEm" if seed == 3 else b""
-        node.observed.apply(START_MS, [[b"REDAN.SETTINGS", b"notify-keyspace-events", events]])
+        for each in (node.observed, node.follower):
+            each.apply(START_MS, [[b"REDAN.SETTINGS", b"notify-keyspace-events", events]])
         if seed == 2:
             node.machine.databases[0].in_order(10**6)
 
@@ -162,7 +169,7 @@ def script_of(*lines):
 
 
 def test_running_snapshot_is_unaffected_by_script_that_modifies_collection():
-    node = Node(is_compiled=True)
+    node = Node(has_shortcut=True)
     node.run(START_MS, [script_of("RPUSH first old", "RPUSH second old")])
     walk = node.machine.begin_walk()
     node.run(START_MS, [script_of("RPUSH first later", "RPUSH second later")])
@@ -172,19 +179,19 @@ def test_running_snapshot_is_unaffected_by_script_that_modifies_collection():
 
 
 @pytest.mark.slow
-def test_compiled_and_python_redis_call_enforce_acl_and_slot_checks_identically():
-    rng, nodes = Random(0), [Node(is_compiled=True), Node(is_compiled=False)]
+def test_shortcut_of_redis_call_lets_nothing_through_that_acl_or_slot_would_refuse():
+    rng, nodes = Random(0), [Node(has_shortcut=True), Node(has_shortcut=False)]
     calls = [*(rng.choice(whole_pool_of(name)) for name in EVERY_COMMAND), *RARE, words("DEL {hash}0 {zset}0")]
     for args in calls:
-        # The first call of a command always runs in Python.
+        # The first call of a command never takes the shortcut.
         scripts = [(False, user, None, [args]) for user in range(len(USERS))]
         scripts += [(False, 0, slot, [args]) for slot in SLOTS]
         compiled, plain = [node.run(START_MS, scripts) for node in nodes]
         assert compiled == plain, args
 
 
-def test_compiled_redis_call_rejects_write_as_soon_as_node_is_out_of_memory():
-    node = Node(is_compiled=True)
+def test_shortcut_of_redis_call_rejects_write_as_soon_as_node_is_out_of_memory():
+    node = Node(has_shortcut=True)
     node.run(START_MS, [script_of("INCR n", "INCR n")])
     node.draft.begin(START_MS, follows_watches=False)
     node.commands.begin_batch(0, is_short_of_memory=True)
@@ -196,22 +203,23 @@ def test_compiled_redis_call_rejects_write_as_soon_as_node_is_out_of_memory():
 @pytest.mark.parametrize(
     ("user", "slot"), [(0, None), (1, None), (4, None), (0, slot_of(b"zset")), (1, slot_of(b"zset"))]
 )
-def test_common_script_commands_run_entirely_in_compiled_code(user, slot):
+def test_common_script_commands_are_checked_and_journaled_without_the_interpreter(user, slot):
     lines = [
         "ZREMRANGEBYSCORE {zset}z 0 9", "ZCARD {zset}z", "ZADD {zset}z 1 a", "PEXPIRE {zset}z 99", "LPUSH {zset}l a",
         "SET {zset}s token PX 99", "GET {zset}s", "HSET {zset}h f v", "HGET {zset}h f", "RPOPLPUSH {zset}l {zset}m",
         "DEL {zset}s {zset}h", "EXISTS {zset}h",
     ]  # fmt: skip
-    node, calls, functions = Node(is_compiled=True), [*map(words, lines)], []
+    node, calls, functions = Node(has_shortcut=True), [*map(words, lines)], []
     node.run(START_MS, [(False, user, slot, calls * 2)])
     node.draft.begin(START_MS, follows_watches=False)
     with node.draft.open():
         # The first write of a draft sets up its journal.
         node.commands.call(words("INCR {zset}n"), 2)
-        sys.setprofile(lambda frame, event, _argument: event == "call" and functions.append(frame.f_code.co_qualname))
+        sys.setprofile(lambda frame, event, _argument: event == "call" and functions.append(frame.f_code.co_filename))
         try:
             for args in calls:
                 node.commands.call(args, 2)
         finally:
             sys.setprofile(None)
-    assert (functions, node.commands.last_error) == ([], None)
+    assert [name for name in functions if re.search(r"/(dispatch|acl)/|slot_check|journal|draft\.py", name)] == []
+    assert node.commands.last_error is None

@@ -480,6 +480,7 @@ def test_forwarded_pipeline_of_scripts_cut_off_by_failover_reports_the_part_that
     assert node.run(node.peer(), "GET n") == [b"1"]
 
 
+@pytest.mark.uncompiled
 def test_memory_error_in_command_between_scripts_fails_only_that_command(monkeypatch: pytest.MonkeyPatch) -> None:
     node = ScriptNode()
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from kvservice.dispatch.forwarding import pending_call, script_reads
-from kvservice.dispatch.scripts import commands, reads
+from kvservice.dispatch.scripts import reads, refusals
 from kvservice.protocol.reply import OK, Encoded, ErrorReply
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1, link_from, moves
 
@@ -113,7 +113,7 @@ def test_tracked_key_is_invalidated_even_if_the_script_that_wrote_it_is_rolled_b
     monkeypatch.setitem(vars(cluster.nodes["n1"].config), "script_write_bytes_max", 500)
     client = Client(cluster, "n1", "NOLOOP")
     value, refusal, *pushes = client.ask("FCALL get 0 u", script("SET u 2", "SET other " + "x" * 500))
-    assert (value, type(refusal.cause), pushes) == (b"1", commands.TooMuchWritten, [invalidation("u")])
+    assert (value, type(refusal.cause), pushes) == (b"1", refusals.TooMuchWritten, [invalidation("u")])
 
 
 @pytest.mark.parametrize("changes_max", [100, 1])
