@@ -19,16 +19,10 @@ import cython
 
 from kvservice.commands.generic.keys import selected_database
 from kvservice.commands.scripting.scripts import Work
+from kvservice.dispatch.admission.plain_commands import is_plain_in_script
 from kvservice.dispatch.limits.growth import StoredSizes, grows_string
 from kvservice.dispatch.scripts.ports import Host
-from kvservice.dispatch.scripts.refusals import (
-    KEEPS_TOO_MUCH,
-    UNKNOWN,
-    NoRoom,
-    Refusals,
-    TooMuchWritten,
-    is_plain_in_script,
-)
+from kvservice.dispatch.scripts.refusals import KEEPS_TOO_MUCH, UNKNOWN, NoRoom, Refusals, TooMuchWritten
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
 from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.database_compiled import is_covered
