@@ -65,7 +65,7 @@ SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting search/test_random_
 	grpc/test_changes.py grpc/test_fast_path.py grpc/test_http2.py grpc/test_unauthenticated.py \
 	state_machine/tables/test_sets_with_request_ids.py \
 	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \
-	$(addprefix tests/kvservice/commands/,base/test_long_double.py generic/test_scan.py geo hyperloglog strings/test_bits.py) \
+	$(addprefix tests/kvservice/commands/,base/test_long_double.py base/test_range_replies.py generic/test_scan.py geo hyperloglog strings/test_bits.py) \
 	tests/kvservice/protocol/test_glob.py \
 	$(addprefix tests/persistence/test_,durable.py framing.py) \
 	$(addprefix tests/replication/test_,wire_compiled.py forward_wire.py unauthenticated_peers.py)
@@ -74,7 +74,7 @@ SANITIZER_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py rdb/tes
 	scripting/test_sandbox.py structures/test_streams.py structures/test_structures.py grpc/test_fast_path.py \
 	gateway/test_front_against_general_path.py state_machine/tables/test_sets_with_request_ids.py \
 	dispatch/scripts/test_compiled_calls.py) \
-	$(addprefix tests/kvservice/commands/,base/test_long_double.py generic/test_scan.py geo hyperloglog strings/test_bits.py) \
+	$(addprefix tests/kvservice/commands/,base/test_long_double.py base/test_range_replies.py generic/test_scan.py geo hyperloglog strings/test_bits.py) \
 	tests/kvservice/protocol/test_glob.py \
 	$(addprefix tests/persistence/test_,durable.py framing.py) tests/replication/test_unauthenticated_peers.py
 SANITIZED_MARKERS = not tools and not root and not nightly

@@ -13,6 +13,7 @@ from cpython.long cimport PyLong_AsLongLongAndOverflow
 from libc.stdint cimport uint64_t
 
 from kvservice.protocol.integers cimport digits_before, spells_integer
+from kvservice.structures.packed cimport cost_if_packed
 
 from kvservice.keyspace.paged_string import PagedString
 from kvservice.structures import COLLECTIONS, Collection, Document
@@ -42,7 +43,8 @@ cpdef Py_ssize_t cost_of(value) except? -1:
         return 32
     if type(value) is bytearray:
         return 64 + ((len(<bytearray>value) + 16) & -16)
-    return value.cost
+    cdef Py_ssize_t cost = cost_if_packed(value)
+    return cost if cost >= 0 else value.cost
 
 
 cpdef compact(text):

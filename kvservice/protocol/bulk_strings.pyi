@@ -8,6 +8,9 @@ def measured(reply: Reply, seen: set[int] | None = None) -> int:
 def encoded(texts: list[Reply], null: bytes) -> bytes | None:
     """Encode strings, integers from 0 and nested arrays, with ``null`` for None. Return None for anything else."""
 
+def format_double(value: float) -> bytes:
+    """Print a double as Redis 7.2 does: the fewest digits that read back the same, integers without a point."""
+
 def encoded_commands(commands: Sequence[Sequence[bytes]]) -> bytes | None:
     """Encode a list of commands. Return None unless each is a list of strings."""
 

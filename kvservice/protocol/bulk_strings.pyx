@@ -11,6 +11,8 @@ from cpython.long cimport PyLong_AsLongAndOverflow, PyLong_CheckExact
 from cpython.object cimport PyObject
 from libc.string cimport memcpy
 
+from kvservice.protocol.doubles cimport DOUBLE_BYTES_MAX, write_double
+
 from kvservice.protocol import reply as kinds
 
 cdef extern from "Python.h":
@@ -31,6 +33,7 @@ cdef enum:
 
 cdef object OK = kinds.OK
 cdef tuple PAIRED = (kinds.MapReply, kinds.PairsReply)
+cdef tuple WITH_OWN_TEXT = (kinds.Coordinate, kinds.PrintedDouble)
 cdef tuple WITH_TEXT = (kinds.Status, kinds.ErrorReply, kinds.Verbatim)
 
 
@@ -145,6 +148,14 @@ def encoded(texts, bytes null):
     result = PyBytes_FromStringAndSize(NULL, size)
     put(texts, PyBytes_AS_STRING(result), null)
     return result
+
+
+def format_double(value):
+    """Print a double as Redis does (protocol/doubles.pxd), unless it brings its own text."""
+    cdef char[DOUBLE_BYTES_MAX] text
+    if not PyFloat_CheckExact(value) and isinstance(value, WITH_OWN_TEXT):
+        return value.text
+    return text[: write_double(text, value)]
 
 
 def encoded_commands(list commands not None):

@@ -5,12 +5,11 @@ framing. ``encode_commands`` is canonical, so bytes that equal its output hold e
 ``decode_commands(encode_commands(commands)) == commands``.
 Leaves to the caller: choosing the RESP version, and splitting replies over several writes. ``decode_commands`` is not
 safe for untrusted input; protocol/parser is.
-Reference: RESP3 specification; redis/src/networking.c (addReply*); redis/deps/fpconv (formatting of doubles).
+Reference: RESP3 specification; redis/src/networking.c (addReply*).
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Sequence
 from itertools import chain
 from typing import Final, cast
@@ -18,6 +17,7 @@ from typing import Final, cast
 import hiredis
 
 from kvservice.protocol import bulk_strings
+from kvservice.protocol.bulk_strings import format_double as format_double
 from kvservice.protocol.long_reply import EncodedPart, LongReply, PackedPieces, Unrolled
 from kvservice.protocol.payload import groups_of
 from kvservice.protocol.reply import (
@@ -51,11 +51,6 @@ _NEXT_MULTIBULK_HEADS: Final = tuple(b"\r\n*%d" % length for length in range(_TA
 """These include the preceding CRLF, so that an argument is two pieces to join instead of three."""
 
 _LINE_ENDS: Final = bytes.maketrans(b"\r\n", b"  ")
-_INTEGRAL_DOUBLE_MAX: Final = float(1 << 62)
-"""Redis prints a whole number as an integer up to half of the int64 range."""
-_PLAIN_DOUBLE_MIN: Final = 1e-3
-_PLAIN_DOUBLE_MAX: Final = 1e4
-"""In this range Redis and Python print fractions identically. Above it they agree for up to six decimals."""
 _END_MARK: Final = 1
 _MARKS: Final = {SetReply: b"~", PushReply: b">", MapReply: b"%"}
 """The RESP3 type byte of each list class that is not an array."""
@@ -174,44 +169,6 @@ def opened(reply: list[Reply] | dict[Reply, Reply], protocol: int) -> tuple[byte
             return opened(reply.pairs(), protocol)
     mark = _MARKS.get(type(reply), b"*") if protocol == 3 else b"*"
     return b"%b%d\r\n" % (mark, len(reply) // 2 if mark == b"%" else len(reply)), reply
-
-
-def format_double(value: float) -> bytes:
-    """Print a double as Redis 7.2 does: the fewest digits that read back the same, integers without a point.
-
-    The choice between plain and scientific notation is fpconv's, which is not Python's.
-    """
-    if type(value) is Coordinate or type(value) is PrintedDouble:
-        return value.text
-    if value.is_integer():
-        if value and abs(value) <= _INTEGRAL_DOUBLE_MAX:
-            return b"%d" % value
-    elif _PLAIN_DOUBLE_MIN <= abs(value) < math.inf:
-        shortest = b"%r" % value
-        if abs(value) < _PLAIN_DOUBLE_MAX or b"." in shortest[-7:]:
-            return shortest
-    if math.isnan(value):
-        return b"nan"
-    if math.isinf(value):
-        return b"inf" if value > 0 else b"-inf"
-    if value == 0:
-        return b"-0" if math.copysign(1.0, value) < 0 else b"0"
-    sign = "-" if value < 0 else ""
-    mantissa, _, power_text = repr(abs(value)).partition("e")
-    whole, _, fraction = mantissa.partition(".")
-    digits = (whole + fraction).lstrip("0")
-    power = int(power_text or "0") - len(fraction)
-    significant = digits.rstrip("0")
-    power += len(digits) - len(significant)
-    exponent = power + len(significant) - 1
-    if power >= 0 and exponent < len(significant) + 7:
-        text = significant + "0" * power
-    elif power < 0 and (power > -7 or abs(exponent) < 4):
-        padded = significant.rjust(-power + 1, "0")
-        text = f"{padded[:power]}.{padded[power:]}"
-    else:
-        text = f"{significant[0]}{'.' if len(significant) > 1 else ''}{significant[1:]}e{exponent:+d}"
-    return (sign + text).encode()
 
 
 def encode_command(args: Sequence[bytes]) -> bytes:

@@ -10,7 +10,7 @@ Leaves to the caller: requesting the pieces and freeing the copies (dispatch/sli
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Final, NamedTuple, Protocol, cast
 
@@ -25,6 +25,8 @@ KINDS: Final[tuple[type, ...]] = (list, SetReply, PairsReply, dict, int)
 
 Forwarded replies identify the type by its index in this tuple.
 """
+PART_BYTES: Final = 2048
+"""The size of an ``EncodedPart``. A connection may write 1,024 at once, which then takes a millisecond or two."""
 
 
 class Freed(Protocol):
@@ -44,18 +46,28 @@ class RepliesInside(NamedTuple):
     """What the other replies have left of the client's budget (state_machine/reply_budget)."""
 
 
+class InResp(NamedTuple):
+    """The elements of a long reply as RESP."""
+
+    elements: int
+    pieces_for: Callable[[int], Pieces]
+    """Takes the version of RESP, and yields lists of ``EncodedPart``."""
+
+
 class LongReply(DeferredReply):
     """A reply that is built lazily. Its pieces can be consumed once, and may raise RequestError."""
 
     __slots__ = (
-        "copied_bytes", "copies", "cursor", "inside", "is_from_peer", "is_heavy", "is_job", "kind", "made_bytes",
-        "pieces", "size",
+        "copied_bytes", "copies", "cursor", "in_resp", "inside", "is_from_peer", "is_heavy", "is_job", "kind",
+        "made_bytes", "pieces", "size",
     )  # fmt: skip
 
     def __init__(self, kind: type, pieces: Pieces, cursor: bytes | int | None = None) -> None:
         self.kind = kind
-        """One of KINDS; ``bytes`` for a reply that is the only element; ``Unrolled`` for the rest of a transaction."""
+        """One of KINDS; ``bytes`` for a reply that is the only element; ``Unrolled`` for parts without an array."""
         self.pieces = pieces
+        self.in_resp: InResp | None = None
+        """Set if the elements can be encoded without being built. That replaces ``pieces`` for a Redis client."""
         self.cursor = cursor
         """If set, the reply is [cursor, elements], as for SCAN, and for a Txn, which has its outcome there."""
         self.copies: list[Freed] = []

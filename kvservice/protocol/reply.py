@@ -2,7 +2,8 @@
 
 A reply is ``bytes`` (bulk string), ``int``, ``float`` (RESP3 double), ``bool`` (RESP3 boolean), ``None`` (null),
 ``list`` (array), ``dict`` (RESP3 map, flat array in RESP2), or one of the classes below. A ``LongReply``
-(protocol/long_reply) comes only from a command spec's ``start`` function or from another node.
+(protocol/long_reply) comes only from a command spec's ``start`` function or from another node. A ``Resp``
+(structures/packed) is a reply that is encoded already; only a caller that sets ``Context.protocol`` gets one.
 
 Guarantees: a reply never aliases a mutable value of the keyspace, so it can be encoded after later commands have run.
 Leaves to the caller: encoding (protocol/encoding, grpc/convert).

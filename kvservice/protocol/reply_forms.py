@@ -9,16 +9,13 @@ Leaves to the caller: running other work between the steps.
 from __future__ import annotations
 
 from collections.abc import Generator
-from typing import Final
+from itertools import chain
 
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
-from kvservice.protocol.long_reply import KINDS, EncodedPart, LongReply, PackedPieces, Unrolled
+from kvservice.protocol.long_reply import KINDS, PART_BYTES, EncodedPart, LongReply, PackedPieces, Unrolled
 from kvservice.protocol.reply import PairsReply, Reply, SetReply
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.session import REMOTE, Session
-
-PART_BYTES: Final = 2048
-"""A connection may write 1,024 parts at once. Parts of this size keep that at a millisecond or two."""
 
 Making = Generator[None, None, Reply]
 
@@ -28,6 +25,15 @@ def takes_resp(session: Session) -> bool:
     return session.fd >= 0
 
 
+def choose_pieces(session: Session, reply: LongReply) -> None:
+    """Replace the pieces of a reply by encoded ones, if it has those and the session takes them."""
+    if reply.in_resp is not None and takes_resp(session):
+        elements, pieces_for = reply.in_resp
+        count = elements // 2 if reply.kind is PairsReply and session.protocol == 3 else elements
+        head: list[Reply] = [EncodedPart(_head(reply.kind, count, session.protocol))]
+        reply.kind, reply.pieces = Unrolled, chain([head], pieces_for(session.protocol))
+
+
 def made_for(session: Session, reply: LongReply, *, is_nested: bool = False) -> Making:
     """Return a generator that builds the reply for a session, one piece per step.
 
@@ -35,7 +41,7 @@ def made_for(session: Session, reply: LongReply, *, is_nested: bool = False) -> 
     """
     if reply.kind is int:
         return _counted(reply)
-    if reply.kind is bytes:
+    if reply.kind is bytes or reply.kind is Unrolled:
         return _values(reply)
     if takes_resp(session):
         return _encoded(reply, session.protocol)

@@ -1,3 +1,4 @@
+# cython: nonecheck=True, annotation_typing=False
 """A hash whose fields can expire: a plain hash, and a sorted set with the deadline of each field that has one.
 
 It is a class of its own, so that plain hashes and the compiled code for them know nothing of deadlines. It has no
@@ -43,6 +44,11 @@ class _Summed(msgspec.Struct, gc=False, eq=False):
     weights: int
 
 
+def _deadlines_of(value: ExpiringHash) -> SortedSet:
+    stored = value._deadlines
+    return stored if isinstance(stored, SortedSet) else stored.deadlines
+
+
 # There may be millions of these. With two attributes and no header for the garbage collector, each takes 32 bytes.
 class ExpiringHash(msgspec.Struct, gc=False, eq=False):
     """Fields with a value, and some with a deadline in ms since the epoch."""
@@ -66,31 +72,30 @@ class ExpiringHash(msgspec.Struct, gc=False, eq=False):
     @property
     def cost(self) -> int:
         """Memory in bytes."""
-        return EMPTY_BYTES + self.fields.cost + self.deadlines.cost
+        return EMPTY_BYTES + self.fields.cost + _deadlines_of(self).cost
 
     # -- deadlines ----------------------------------------------------------------------------------------------------
 
     @property
     def deadlines(self) -> SortedSet:
         """Read-only for others. Its positions differ after a snapshot, so only its ranks may be used."""
-        stored = self._deadlines
-        return stored.deadlines if isinstance(stored, _Summed) else stored
+        return _deadlines_of(self)
 
     @property
     def earliest_ms(self) -> int | None:
         """The earliest deadline, or None."""
-        score = self.deadlines.lowest
+        score = _deadlines_of(self).lowest
         return None if score is None else int(score)
 
     def deadline_of(self, field: bytes) -> int | None:
         """Return a field's deadline, or None."""
-        score = self.deadlines.get(field)
+        score = _deadlines_of(self).get(field)
         return None if score is None else int(score)
 
     def set_deadline(self, field: bytes, deadline_ms: int) -> None:
         """Set or replace the deadline of a stored field."""
         stored = self._deadlines
-        if isinstance(stored, _Summed):
+        if not isinstance(stored, SortedSet):
             old_ms = self.deadline_of(field)
             stored.weights += _weight(field, deadline_ms) - (0 if old_ms is None else _weight(field, old_ms))
             stored.deadlines.put(field, float(deadline_ms))
@@ -99,24 +104,24 @@ class ExpiringHash(msgspec.Struct, gc=False, eq=False):
 
     def persist(self, field: bytes) -> bool:
         """Remove a field's deadline; return whether it had one."""
-        if isinstance(self._deadlines, _Summed) and (old_ms := self.deadline_of(field)) is not None:
+        if not isinstance(self._deadlines, SortedSet) and (old_ms := self.deadline_of(field)) is not None:
             self._deadlines.weights -= _weight(field, old_ms)
-        return self.deadlines.remove(field)
+        return _deadlines_of(self).remove(field)
 
     def count_due(self, until_ms: int) -> int:
         """Return how many fields have a deadline at or before ``until_ms``."""
-        return self.deadlines.below(float(until_ms), equal=True)
+        return _deadlines_of(self).below(float(until_ms), b"", True)
 
     def remove_due(self, until_ms: int, limit: int) -> int:
         """Remove up to ``limit`` of those fields, by deadline and then by name; return how many."""
-        taken = self.deadlines.take(0, min(limit, self.count_due(until_ms)))
-        if isinstance(self._deadlines, _Summed):
+        taken = _deadlines_of(self).take(0, min(limit, self.count_due(until_ms)))
+        if not isinstance(self._deadlines, SortedSet):
             self._deadlines.weights -= _weights(taken)
         return self.fields.remove_all([field for field, _score in taken], 0)
 
     def due_among(self, names: Iterable[bytes], until_ms: int) -> list[bytes]:
         """Return the named fields that have a deadline at or before ``until_ms``."""
-        find = self.deadlines.get
+        find = _deadlines_of(self).get
         return [name for name in names if (score := find(name)) is not None and score <= until_ms]
 
     # -- the writes of a plain hash -----------------------------------------------------------------------------------
@@ -140,7 +145,7 @@ class ExpiringHash(msgspec.Struct, gc=False, eq=False):
 
     def items(self, first: int = 0, count: int = ALL) -> list[tuple[bytes, bytes, int]]:
         """Return field, value and deadline, or 0 for none, from a position on."""
-        find = self.deadlines.get
+        find = _deadlines_of(self).get
         return [(field, value, int(find(field) or 0)) for field, value in self.fields.items(first, count)]
 
     def extend(self, items: list[tuple[bytes, bytes, int]]) -> None:
@@ -154,18 +159,19 @@ class ExpiringHash(msgspec.Struct, gc=False, eq=False):
 
     def copy(self) -> ExpiringHash:
         """Return an independent copy."""
-        stored, copy = self._deadlines, self.deadlines.copy()
-        return ExpiringHash(self.fields.copy(), _Summed(copy, stored.weights) if isinstance(stored, _Summed) else copy)
+        stored, copy = self._deadlines, _deadlines_of(self).copy()
+        deadlines = copy if isinstance(stored, SortedSet) else _Summed(copy, stored.weights)
+        return ExpiringHash(self.fields.copy(), deadlines)
 
     def digest(self) -> int:
         """Return a checksum of fields, values, positions and deadlines."""
         stored = self._deadlines
-        weights = stored.weights if isinstance(stored, _Summed) else _weights(stored.items())
+        weights = _weights(stored.items()) if isinstance(stored, SortedSet) else stored.weights
         return (weights & ALL) << 32 | self.fields.digest()
 
     def free(self, blocks: int) -> bool:
         """Free a part of a dropped hash; return whether more is left."""
         # The plain hash was stored on its own before the first deadline, or is so again, and may still be in use.
-        if self.deadlines.free(blocks):
+        if _deadlines_of(self).free(blocks):
             return True
         return not is_last_shared([self.fields], known_owners=1) and self.fields.free(blocks)

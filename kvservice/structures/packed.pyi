@@ -1,9 +1,11 @@
 """Hashes, lists, sets and sorted sets in packed copy-on-write blocks. The package describes their order."""
 
 from collections.abc import Iterator, Sequence
-from typing import Generic, Self, TypeVar, type_check_only
+from typing import Any, Generic, Self, TypeVar, type_check_only
 
 _Item = TypeVar("_Item")
+_Part = TypeVar("_Part", bound=bytes)
+_Target = TypeVar("_Target", bound=list[Any] | dict[Any, Any])
 
 @type_check_only
 class _Collection(Generic[_Item]):
@@ -74,24 +76,27 @@ class Set(Table[bytes]):
     def put_all(self, args: Sequence[bytes], first: int) -> int:
         """Add the members in ``args[first:]``; return how many are new."""
 
-class SortedSet(Table[tuple[bytes, float]]):
+class Scores(Table[tuple[bytes, float]]):
+    """Members with a score, but without ranks: cheaper than a sorted set while a result is gathered."""
+
+    def get(self, key: bytes) -> float | None:
+        """Return a member's score, or None."""
+
+    def get_all(self, args: Sequence[bytes], first: int) -> list[float | None]:
+        """Return the scores of the members in ``args[first:]``."""
+
+class SortedSet(Scores):
     """Members with a score. Their ranks follow the scores, and the names where those are equal."""
 
     @property
     def lowest(self) -> float | None:
         """The lowest score; None if there is no member."""
 
-    def get(self, key: bytes) -> float | None:
-        """Return a member's score, or None."""
-
     def put(self, key: bytes, score: float) -> bool:
         """Set a member's score; return whether the member is new."""
 
-    def get_all(self, args: Sequence[bytes], first: int) -> list[float | None]:
-        """Return the scores of the members in ``args[first:]``."""
-
-    def put_all(self, args: Sequence[bytes], first: int, scores: list[float]) -> tuple[int, int]:
-        """Set the scores of the members in ``args[first::2]``; return how many are new, and new or changed."""
+    def put_all(self, args: Sequence[bytes], first: int, scores: list[float]) -> None:
+        """Set the scores of the members in ``args[first::2]``."""
 
     def take(self, first: int, count: int) -> list[tuple[bytes, float]]:
         """Remove ``count`` members starting at a rank; return them with their scores, lowest first."""
@@ -155,3 +160,58 @@ class SharedList(Generic[_Item]):
 
     def free(self, blocks: int) -> bool:
         """Release some items of a dropped list; return whether more are left."""
+
+class Resp:
+    """Elements that are encoded as RESP."""
+
+    def parts(self, kind: type[_Part], size: int) -> list[_Part]:
+        """Return the text in parts of up to ``size`` bytes."""
+
+def update_score(members: SortedSet, key: bytes, score: float) -> bool:
+    """Set a member's score; return whether the member is new or had another score."""
+
+def fill(
+    target: _Target, value: _Collection[Any], first: int, count: int, names: bool, values: bool, backwards: bool
+) -> _Target:
+    """Append a range of a collection to a list, or put it into a dict; return that.
+
+    The range is one of ranks for a sorted set, which alone can be read ``backwards``; of the numeric order for a set
+    with the encoding 0; and otherwise of positions. ``names`` are fields, members or elements; ``values`` are those of
+    a hash, or scores.
+    """
+
+def resp_of(
+    value: _Collection[Any],
+    first: int,
+    count: int,
+    names: bool,
+    values: bool,
+    backwards: bool,
+    protocol: int,
+    is_whole: bool,
+) -> Resp | None:
+    """Encode what ``fill`` gives. A whole reply has a header, and is None if it would take more than 1 MiB."""
+
+def extend_from(
+    target: Set | Scores, source: Set | Scores, first: int, count: int, within: Set | Scores | None = None
+) -> None:
+    """Add the members at some positions of ``source`` that are new to ``target``.
+
+    With ``within``, add only members that it has too, with their scores there.
+    """
+
+def combine(
+    target: Scores | None,
+    sources: list[tuple[Set | SortedSet, float]],
+    first: int,
+    count: int,
+    in_all: bool,
+    is_counted: bool,
+    join: int,
+) -> int:
+    """Go through some positions of the first source, and aggregate the members that pass into ``target``, if any.
+
+    A source has a weight. A member passes if all the others have it, or without ``in_all`` if none has. With
+    ``is_counted``, and in a set, every score is 1. ``join`` is 0 for the sum, 1 for the minimum and 2 for the maximum.
+    Return how many members have passed.
+    """

@@ -7,8 +7,7 @@ from random import Random
 
 import pytest
 
-from kvservice.commands.base import sliced_reads
-from kvservice.commands.lists import positions
+from kvservice.commands.base import range_replies, sliced_reads
 from kvservice.dispatch.connections import Connections
 from kvservice.gateway.gate import Gate
 from kvservice.node.commands.registry import TABLE
@@ -34,8 +33,8 @@ def test_simulator_seeds_vary_every_simulation_setting_and_server_limit():
 def test_constants_overridden_by_simulator_change_in_every_module_and_are_restored_afterwards():
     usual = sliced_reads.LONG_FROM
     with replaced((name, 7) for name in SMALL_VALUES):
-        assert sliced_reads.LONG_FROM == positions.LONG_FROM == 7
-    assert sliced_reads.LONG_FROM == positions.LONG_FROM == usual
+        assert sliced_reads.LONG_FROM == range_replies.LONG_FROM == 7
+    assert sliced_reads.LONG_FROM == range_replies.LONG_FROM == usual
 
 
 @pytest.mark.parametrize("event", [Event.COMMAND_DEFECT, Event.DEFECT_FOUND, Event.REPLY_FAILED])

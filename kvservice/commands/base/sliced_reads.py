@@ -12,16 +12,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.pausing import paced, pause
 from kvservice.keyspace.values import FREED_IN_PARTS, Value
-from kvservice.protocol.long_reply import Freed, LongReply
+from kvservice.protocol.long_reply import PART_BYTES, EncodedPart, Freed, InResp, LongReply, Pieces
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.context import Context
-from kvservice.structures import COLLECTIONS, Collection, List, Members
+from kvservice.structures import COLLECTIONS, Collection, List, Members, Set
+from kvservice.structures.packed import fill, resp_of
 
 LONG_FROM: Final = 2000
 """A collection with this many elements is read in slices: reading it at once takes 1 to 5 ms."""
@@ -31,6 +32,8 @@ FREED_BLOCKS: Final = 1000
 """Blocks of a copy that are freed in one step: 0.2 ms."""
 PIECE: Final = 250
 """Elements of a long reply that are built and encoded in one step: 0.05 to 1 ms."""
+RESP_PIECES: Final = 4
+"""One step takes as many pieces if their elements are encoded without being built."""
 COPY_SHARE: Final = 200
 """Reading one element takes at least as long as copying this many."""
 HEAVY_BYTES: Final = 1024
@@ -38,6 +41,7 @@ HEAVY_BYTES: Final = 1024
 
 Result = TypeVar("Result")
 Copied = TypeVar("Copied", bound=Collection)
+Ranged: TypeAlias = List | Members
 Steps = Generator[None, None, Result]
 
 
@@ -76,6 +80,45 @@ def later(kind: type, value: Copied, pieces_of: Callable[[Copied], Iterator[list
     return later_of_all(kind, [value], lambda copies: pieces_of(copies[0]))
 
 
+def range_later(
+    kind: type, value: Ranged, first: int, count: int, names: bool, values: bool, backwards: bool
+) -> LongReply:
+    """Return what ``fill`` (structures/packed) gives as a long reply."""
+    reply = later(kind, value, lambda copy: range_pieces(copy, first, count, names, values, backwards))
+
+    def encoded(protocol: int) -> Pieces:
+        for span in _spans_in(copy, first, count, backwards, RESP_PIECES * PIECE):
+            resp = resp_of(copy, *span, names, values, backwards, protocol, False)
+            assert resp is not None, "only a whole reply has a limit"
+            yield [*resp.parts(EncodedPart, PART_BYTES)]
+
+    # Long strings are not copied before they are sent.
+    if not reply.is_heavy:
+        copy = cast("Ranged", reply.copies[0])
+        reply.in_resp = InResp(count * (names + values), encoded)
+    return reply
+
+
+def range_pieces(copy: Ranged, first: int, count: int, names: bool, values: bool, backwards: bool) -> Pieces:
+    """Yield what ``fill`` gives, in pieces. This consumes a list."""
+    for span in _spans_in(copy, first, count, backwards, PIECE):
+        yield fill([], copy, *span, names, values, backwards)
+
+
+def _spans_in(copy: Ranged, first: int, count: int, backwards: bool, size: int) -> Iterator[tuple[int, int]]:
+    if type(copy) is List:
+        # The ends of a list are faster to reach, so what has been read is dropped.
+        copy.drop(len(copy) - first - count if backwards else first, left=not backwards)
+        for _first, length in spans(0, count, size=size):
+            yield len(copy) - length if backwards else 0, length
+            copy.drop(length, left=not backwards)
+    elif type(copy) is Set and copy.encoding == 0:
+        # An intset is sorted for each read, and a setting limits its size.
+        yield first, count
+    else:
+        yield from spans(first, count, backwards, size)
+
+
 def of_named(value: Copied, args: Args, shown: Callable[[Copied, Args], list[Any]]) -> Reply:
     """Reply with ``shown`` of the members named after the key, as a long reply if they are many."""
     if not is_long_part(len(args), len(value)):
@@ -101,10 +144,11 @@ def later_of_all(
     return reply
 
 
-def spans(first: int, count: int, backwards: bool = False) -> Iterator[tuple[int, int]]:
+def spans(first: int, count: int, backwards: bool = False, size: int = 0) -> Iterator[tuple[int, int]]:
     """Yield the first position and the length of each piece of a range; ``backwards`` begins with the last piece."""
-    for done in range(0, count, PIECE):
-        length = min(PIECE, count - done)
+    size = size or PIECE
+    for done in range(0, count, size):
+        length = min(size, count - done)
         yield first + count - done - length if backwards else first + done, length
 
 
@@ -115,10 +159,8 @@ def items_of(members: Members) -> Iterator[list[Any]]:
 
 def texts_of(copy: List, first: int, count: int, backwards: bool = False) -> Iterator[list[bytes]]:
     """Yield a range of a list in pieces. This consumes the list, because its ends are faster to reach."""
-    copy.drop(len(copy) - first - count if backwards else first, left=not backwards)
-    for _first, length in spans(0, count):
-        yield copy.items(len(copy) - length, length)[::-1] if backwards else copy.items(0, length)
-        copy.drop(length, left=not backwards)
+    for span in _spans_in(copy, first, count, backwards, PIECE):
+        yield copy.items(*span)[::-1] if backwards else copy.items(*span)
 
 
 def part_of(pieces: Iterable[list[Result]], first: int, count: int) -> Iterator[list[Result]]:

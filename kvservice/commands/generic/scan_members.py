@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar
 
 from kvservice.commands.base.collections import read
-from kvservice.commands.base.sliced_reads import free, is_long_part, items_of, later, spans
+from kvservice.commands.base.sliced_reads import free, is_long_part, later, spans
 from kvservice.commands.generic.scan import options_of, parse_cursor
 from kvservice.keyspace.pausing import paced
 from kvservice.protocol.glob import matcher
@@ -26,6 +26,7 @@ from kvservice.protocol.table import Args
 from kvservice.state_machine.behaviour_levels import SCAN_OMITS_VALUES
 from kvservice.state_machine.context import Context
 from kvservice.structures import Hash, Members, Set, SortedSet
+from kvservice.structures.packed import Scores, extend_from
 
 Walked = TypeVar("Walked", bound=Members)
 Placed = TypeVar("Placed", Set, SortedSet)
@@ -102,22 +103,17 @@ def page(size: int, cursor: int, count: int) -> tuple[int, int]:
     return first, end - first
 
 
-def in_their_places(before: Placed, after: Placed) -> Placed:
+def in_their_places(before: Placed, after: Set | Scores) -> Placed:
     """Reorder ``after``, which is about to replace ``before``, so that running scans miss no member.
 
     The members that stay come first, in their old order. ``after`` is consumed.
     """
-    placed = type(after)()
-    items: list[Any]
+    placed = type(before)()
     placed.encoding = after.encoding
-    for items in paced(items_of(before)):
-        if isinstance(after, Set):
-            placed.extend([*filter(after.get, items)])
-        else:
-            scored = [(name, after.get(name)) for name, _score in items]
-            placed.extend([(name, score) for name, score in scored if score is not None])
+    for first, count in paced(spans(0, len(before))):
+        extend_from(placed, before, first, count, after)
     if len(placed) < len(after):
-        for items in paced(items_of(after)):
-            placed.extend(items)
+        for first, count in paced(spans(0, len(after))):
+            extend_from(placed, after, first, count)
     free(after)
     return placed

@@ -1,3 +1,4 @@
+# cython: nonecheck=True, annotation_typing=False
 """Parses the arguments of the commands that name hash fields after ``FIELDS numfields``.
 
 Guarantees: errors have the texts and the order of Redis 8.8, which accepts options before and after the fields.
@@ -6,11 +7,10 @@ Reference: the Redis command pages of HEXPIRE, HGETEX and HSETEX; Valkey's of HS
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from kvservice.commands.base.absolute_times import check_time
-from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer, upper
 from kvservice.errors import RequestError
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
@@ -39,7 +39,7 @@ def deadline_in(ctx: Context, args: Args, at: int, unit: bytes) -> int:
 
 def only_fields(args: Args) -> Args:
     """Return the fields of ``command key FIELDS numfields field …``. Raise RequestError."""
-    if args[2].upper() != FIELDS:
+    if upper(args[2]) != FIELDS:
         raise RequestError("Mandatory argument FIELDS is missing or not at the right position")
     invalid = "Number of fields must be a positive integer"
     count = integer(args[3], invalid)
@@ -60,65 +60,76 @@ def _counted(args: Args, at: int, width: int, invalid: str) -> Args:
     return args[at + 1 : at + 1 + count * width]
 
 
-def _parsed(args: Args, at: int, fields_at: Callable[[int], Args], option_at: Callable[[int, bytes], int]) -> Args:
-    """Return the arguments after FIELDS. ``option_at`` parses any other word, and returns its number of arguments."""
-    fields: Args = ()
-    while at < len(args):
-        word = args[at].upper()
-        if word != FIELDS:
-            if not (length := option_at(at, word)):
-                shown = args[at].partition(b"\0")[0].decode("utf-8", "surrogateescape")
-                raise RequestError(f"unknown argument: {shown}")
-            at += length
-        elif fields:
-            raise RequestError("FIELDS keyword specified multiple times")
-        else:
-            fields = fields_at(at + 1)
-            at += 2 + len(fields)
-    if not fields:
-        raise RequestError("missing FIELDS argument")
-    return fields
+class _Options:
+    """FIELDS with its arguments, between options that a subclass parses."""
+
+    def _parse(self, args: Args, at: int) -> None:
+        self.fields: Args = ()
+        """The arguments after FIELDS and its count: for HSETEX, alternating fields and values."""
+        while at < len(args):
+            word = upper(args[at])
+            if word != FIELDS:
+                length = self._option_at(args, at, word)
+                if not length:
+                    shown = args[at].partition(b"\0")[0].decode("utf-8", "surrogateescape")
+                    raise RequestError(f"unknown argument: {shown}")
+                at += length
+            elif self.fields:
+                raise RequestError("FIELDS keyword specified multiple times")
+            else:
+                self.fields = self._fields_at(args, at + 1)
+                at += 2 + len(self.fields)
+        if not self.fields:
+            raise RequestError("missing FIELDS argument")
+
+    def _fields_at(self, args: Args, at: int) -> Args:
+        """Return the arguments that the count at a position announces."""
+        raise NotImplementedError
+
+    def _option_at(self, args: Args, at: int, word: bytes) -> int:
+        """Parse an option; return its number of arguments, or 0 if it is unknown."""
+        raise NotImplementedError
 
 
-def condition_and_fields(args: Args) -> tuple[bytes, Args]:
-    """Return the condition of HEXPIRE, or an empty string, and the fields. Raise RequestError."""
-    conditions: dict[bytes, None] = {}
+class Condition(_Options):
+    """The parsed arguments of HEXPIRE after its time. Raises RequestError."""
 
-    def fields_at(at: int) -> Args:
+    def __init__(self, args: Args) -> None:
+        self.word = b""
+        """One of the ``CONDITIONS``, or empty."""
+        self._has_several = False
+        self._parse(args, 3)
+        if self._has_several:
+            raise RequestError("Multiple condition flags specified")
+
+    def _fields_at(self, args: Args, at: int) -> Args:
         if at + 1 >= len(args):
             raise RequestError("FIELDS requires at least numfields and one field argument")
         return _counted(args, at, 1, "Parameter `numFields` should be greater than 0")
 
-    def option_at(_at: int, word: bytes) -> int:
-        conditions[word] = None
+    def _option_at(self, args: Args, at: int, word: bytes) -> int:
+        self._has_several |= self.word not in (b"", word)
+        self.word = word
         return word in CONDITIONS
 
-    fields = _parsed(args, 3, fields_at, option_at)
-    if len(conditions) > 1:
-        raise RequestError("Multiple condition flags specified")
-    return next(iter(conditions), b""), fields
 
+class FieldOptions(_Options):
+    """The parsed arguments of HGETEX or HSETEX. Raises RequestError."""
 
-class FieldOptions:
-    """The parsed arguments of HGETEX or HSETEX."""
-
-    __slots__ = ("_args", "_ctx", "_is_set", "deadline_ms", "expiry", "field_condition", "fields", "key_condition")
-
-    def __init__(self, ctx: Context, args: Args, *, is_set: bool) -> None:
-        self._ctx, self._args, self._is_set = ctx, args, is_set
+    def __init__(self, ctx: Context, args: Args, is_set: bool) -> None:
+        self._ctx, self._is_set = ctx, is_set
         self.expiry = b""
         """One of the ``UNITS``, PERSIST or KEEPTTL. Like the conditions, it is empty if there is none."""
         self.deadline_ms: int | None = None
         self.field_condition = self.key_condition = b""
-        self.fields = _parsed(args, 2, self._fields_at, self._option_at)
-        """For HSETEX, alternating fields and values."""
+        self._parse(args, 2)
 
-    def _fields_at(self, at: int) -> Args:
-        if at == len(self._args):
-            raise RequestError(f"wrong number of arguments for '{self._args[0].decode().lower()}' command")
-        return _counted(self._args, at, 1 + self._is_set, "invalid number of fields")
+    def _fields_at(self, args: Args, at: int) -> Args:
+        if at == len(args):
+            raise RequestError(f"wrong number of arguments for '{args[0].decode().lower()}' command")
+        return _counted(args, at, 1 + self._is_set, "invalid number of fields")
 
-    def _option_at(self, at: int, word: bytes) -> int:
+    def _option_at(self, args: Args, at: int, word: bytes) -> int:
         timeless = b"KEEPTTL" if self._is_set else b"PERSIST"
         if word in UNITS or word == timeless:
             if self.expiry:
@@ -126,9 +137,9 @@ class FieldOptions:
             self.expiry = word
             if word == timeless:
                 return 1
-            if at + 1 == len(self._args):
+            if at + 1 == len(args):
                 raise RequestError("missing expire time")
-            self.deadline_ms = deadline_in(self._ctx, self._args, at + 1, word)
+            self.deadline_ms = deadline_in(self._ctx, args, at + 1, word)
             return 2
         if self._is_set and word in (b"FNX", b"FXX"):
             if self.field_condition:

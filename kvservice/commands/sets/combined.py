@@ -11,13 +11,14 @@ sunionDiffGenericCommand.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import chain, filterfalse, islice
 from typing import Final, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least
 from kvservice.commands.base.collections import dropped, read
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.base.sliced_reads import LONG_FROM, free, part_of
+from kvservice.commands.base.sliced_reads import LONG_FROM, free, part_of, spans
 from kvservice.commands.generic.scan_members import in_their_places
 from kvservice.commands.sets import long_combined
 from kvservice.commands.sets.encodings import HASHTABLE, INTSET, LISTPACK, are_numbers, arranged, is_short, shown
@@ -30,12 +31,15 @@ from kvservice.protocol.reply import Reply, SetReply
 from kvservice.protocol.table import Args, Handler
 from kvservice.state_machine.context import Context
 from kvservice.structures import Set
+from kvservice.structures.packed import extend_from
 
 Combined = tuple[int, list[bytes]]
 """The encoding in which Redis would store a result, and its members."""
 Combine = Callable[[EncodingLimits, Sequence[Set | None]], Combined]
 Begin = Callable[[EncodingLimits, Sequence[Set | None]], LongReply | None]
 """Starts the same operation in slices (long_combined); returns None if the sets are not large."""
+Gather = Callable[[EncodingLimits, Sequence[Set | None]], Set]
+"""Builds the result as a set, with pauses."""
 TABLE_SHARE: Final = 4
 """A set is copied into a Python set if it has at most this many members for each lookup, because that is faster."""
 _OF_SMALLEST: Final = "O(N*M) where N is the size of the smallest set and M the number of sets"
@@ -110,15 +114,13 @@ def answering(combine: Combine, begin: Begin) -> Handler:
     return run
 
 
-def storing(combine: Combine, begin: Begin, event: bytes) -> Handler:
+def storing(gather: Gather, event: bytes) -> Handler:
     """Return the command that stores at its first key what the others answer, and answers how many members it has."""
 
     def run(ctx: Context, args: Args) -> Reply:
         key, limits, sets = args[1], ctx.thresholds, sets_at(ctx, args[2:])
-        size = sum(map(len, filter(None, sets)))
-        ctx.expect(size)
-        reply = begin(limits, sets) if size >= LONG_FROM else None
-        members = _set_of(*combine(limits, sets)) if reply is None else _gathered(combine, limits, reply)
+        ctx.expect(sum(map(len, filter(None, sets))))
+        members = gather(limits, sets)
         if not len(members):
             dropped(ctx, key)
             return 0
@@ -140,13 +142,32 @@ def _set_of(form: int, names: list[bytes]) -> Set:
     return members
 
 
-def _gathered(combine: Combine, limits: EncodingLimits, reply: LongReply) -> Set:
-    """Collect the members of a long reply into a set, pausing between the pieces."""
+def _gathered(combine: Combine, begin: Begin, limits: EncodingLimits, sets: Sequence[Set | None]) -> Set:
+    """Return the members that a command would answer."""
+    reply = begin(limits, sets) if sum(map(len, filter(None, sets))) >= LONG_FROM else None
+    if reply is None:
+        return _set_of(*combine(limits, sets))
     members = _set_of(HASHTABLE, [])
     for names in paced(reply.pieces):
         members.extend(cast("list[bytes]", names))
     for copy in reply.copies:
         free(copy)
+    return _compacted(combine, limits, members)
+
+
+def _united(limits: EncodingLimits, sets: Sequence[Set | None]) -> Set:
+    members = _set_of(HASHTABLE, [])
+    for source in paced(filter(None, sets)):
+        if source.encoding == INTSET:
+            members.extend(shown(source))
+        else:
+            for first, count in paced(spans(0, len(source))):
+                extend_from(members, source, first, count)
+    return _compacted(union, limits, members)
+
+
+def _compacted(combine: Combine, limits: EncodingLimits, members: Set) -> Set:
+    """Return a hashtable's members in the encoding and order that ``combine`` gives them."""
     is_small = 0 < len(members) <= max(limits.set_max_intset_entries, limits.set_max_listpack_entries)
     return _set_of(*combine(limits, [members])) if is_small else members
 
@@ -182,16 +203,16 @@ def sintercard(ctx: Context, args: Args) -> Reply:
 
 
 command.add(
-    storing(intersection, long_combined.intersection, b"sinterstore"), "sinterstore destination:0 key:1+",
-    "write denyoom", keys="RW update, RO access", since="1.0.0", complexity=_OF_SMALLEST,
-    makes_collection=True, copies_to=0, summary="Stores the intersection of sets at a key.",
+    storing(partial(_gathered, intersection, long_combined.intersection), b"sinterstore"),
+    "sinterstore destination:0 key:1+", "write denyoom", keys="RW update, RO access", since="1.0.0",
+    complexity=_OF_SMALLEST, makes_collection=True, copies_to=0, summary="Stores the intersection of sets at a key.",
 )  # fmt: skip
 command.add(
     answering(union, long_combined.union), "sunion key:0+", "readonly", keys="RO access", since="1.0.0",
     complexity=_OF_ALL, tips="nondeterministic_output_order", sliced=True, summary="Returns the union of sets.",
 )  # fmt: skip
 command.add(
-    storing(union, long_combined.union, b"sunionstore"), "sunionstore destination:0 key:1+", "write denyoom",
+    storing(_united, b"sunionstore"), "sunionstore destination:0 key:1+", "write denyoom",
     keys="OW update, RO access", since="1.0.0", complexity=_OF_ALL, makes_collection=True, copies_to=0,
     summary="Stores the union of sets at a key.",
 )  # fmt: skip
@@ -201,7 +222,8 @@ command.add(
     summary="Returns the members of the first set that are in no other.",
 )  # fmt: skip
 command.add(
-    storing(difference, long_combined.difference, b"sdiffstore"), "sdiffstore destination:0 key:1+", "write denyoom",
+    storing(partial(_gathered, difference, long_combined.difference), b"sdiffstore"),
+    "sdiffstore destination:0 key:1+", "write denyoom",
     keys="OW update, RO access", since="1.0.0", complexity=_OF_ALL, makes_collection=True, copies_to=0,
     summary="Stores the members of the first set that are in no other.",
 )  # fmt: skip

@@ -8,14 +8,14 @@ Reference: the Redis command pages of ZUNION, ZINTER, ZDIFF, their STORE forms, 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import repeat
 from operator import itemgetter
 from typing import Final, NamedTuple, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, later_of_all, part_of, spans
-from kvservice.commands.sorted_sets.encodings import Scored, members_reply, range_reply_pieces, store
+from kvservice.commands.base.range_replies import range_reply
+from kvservice.commands.base.sliced_reads import LONG_FROM, PIECE, is_long_part, later_of_all, part_of, range_pieces
+from kvservice.commands.sorted_sets.encodings import is_skiplist, store
 from kvservice.commands.sorted_sets.scores import score_of
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.pausing import paced
@@ -25,8 +25,12 @@ from kvservice.protocol.table import Args, Handler
 from kvservice.state_machine.behaviour_levels import AGGREGATE_COUNTS
 from kvservice.state_machine.context import Context
 from kvservice.structures import Set, SortedSet
+from kvservice.structures.packed import Scores, combine
 
-Join = Callable[[float, float], float]
+Source = tuple[Set | SortedSet, float]
+"""A set or sorted set with its weight."""
+JOINS: Final = {b"SUM": 0, b"MIN": 1, b"MAX": 2}
+"""The ways to aggregate scores, as ``combine`` takes them."""
 NO_MEMBERS: Final = SortedSet()
 """Stands for a missing key."""
 _OF_UNION: Final = "O(N+M*log(M)) where N is the number of members of all sources and M that of the result"
@@ -36,100 +40,31 @@ _OF_DIFFERENCE: Final = "O(N*K+M*log(M)) where N is the size of the first of K s
 command = CommandGroup("sorted-set")
 
 
-class Source(NamedTuple):
-    """A set or sorted set with its weight."""
-
-    members: Set | SortedSet
-    weight: float
-    is_counted: bool = False
-    """Whether every score counts as 1, as in a set (AGGREGATE COUNT)."""
-
-    def scored(self) -> Iterator[list[Scored]]:
-        """Yield all members with their weighted scores, in pieces."""
-        members, weight, is_counted = self
-        for span in spans(0, len(members)):
-            if isinstance(members, Set):
-                yield [(member, weight) for member in members.items(*span)]
-            elif is_counted:
-                yield [(member, weight) for member, _score in members.items(*span)]
-            elif weight == 1:
-                yield members.items(*span)
-            else:
-                yield [(member, _number(score * weight)) for member, score in members.items(*span)]
-
-    def scores_of(self, pairs: list[Scored]) -> Sequence[float | None]:
-        """Return the weighted score of each member in this source, which may be NaN, or None if it is missing."""
-        members, weight, is_counted = self
-        names = [member for member, _score in pairs]
-        if isinstance(members, Set):
-            return [weight if is_there else None for is_there in members.get_all(names, 0)]
-        scores = members.get_all(names, 0)
-        if is_counted:
-            return [None if score is None else weight for score in scores]
-        return scores if weight == 1 else [None if score is None else score * weight for score in scores]
-
-
-def _number(score: float) -> float:
-    """Return a score, or 0 in place of NaN, which infinity times 0 gives."""
-    return score if score == score else 0.0
-
-
-JOINS: Final[dict[bytes, Join]] = {
-    b"SUM": lambda left, right: _number(left + right),
-    b"MIN": min,
-    b"MAX": max,
-}
-
-
 class Combination(NamedTuple):
     """How sources are combined."""
 
-    pieces: Callable[[list[Source], Join], Iterator[list[Scored]]]
-    """Yields members with scores, in pieces. The caller aggregates the scores of a member that comes again."""
+    passes: Callable[[list[Source]], list[list[Source]]]
+    """Returns the sources of each pass. It walks the first of them, and looks each member up in the others."""
+    in_all: bool
+    """Whether a member must be in all those others, rather than in none."""
     walked: Callable[[list[int]], int]
     """Returns how many members must be visited, given the sizes of the sources."""
 
 
-def _by_size(sources: Sequence[Source]) -> list[Source]:
-    return sorted(sources, key=lambda source: len(source.members))
+def _by_size(sources: list[Source]) -> list[Source]:
+    return sorted(sources, key=lambda source: len(source[0]))
 
 
-def _of_any(sources: list[Source], _join: Join) -> Iterator[list[Scored]]:
-    for source in _by_size(sources):
-        yield from source.scored()
-
-
-def _of_all(sources: list[Source], join: Join) -> Iterator[list[Scored]]:
-    first, *others = _by_size(sources)
-    for piece in first.scored():
-        pairs = piece
-        for other in others:
-            found = zip(pairs, other.scores_of(pairs), strict=True)
-            pairs = [(member, join(total, score)) for (member, total), score in found if score is not None]
-            yield []
-        yield pairs
-
-
-def _of_first(sources: list[Source], _join: Join) -> Iterator[list[Scored]]:
-    first, *others = sources
-    for piece in first.scored():
-        pairs = piece
-        for other in others:
-            pairs = [pair for pair, score in zip(pairs, other.scores_of(pairs), strict=True) if score is None]
-            yield []
-        yield pairs
-
-
-UNION: Final = Combination(_of_any, sum)
-INTERSECTION: Final = Combination(_of_all, min)
-DIFFERENCE: Final = Combination(_of_first, itemgetter(0))
+UNION: Final = Combination(lambda sources: [[source] for source in _by_size(sources)], True, sum)
+INTERSECTION: Final = Combination(lambda sources: [_by_size(sources)], True, min)
+DIFFERENCE: Final = Combination(lambda sources: [sources], False, itemgetter(0))
 
 
 class Options(NamedTuple):
     """The options after the keys."""
 
     weights: list[float]
-    join: Join = JOINS[b"SUM"]
+    join: int = JOINS[b"SUM"]
     counts: bool = False
     with_scores: bool = False
     limit: int = 0
@@ -190,23 +125,14 @@ def _options(ctx: Context, texts: Args, words: frozenset[bytes], sources: int) -
     return options
 
 
-def _pieces(combination: Combination, values: list[Set | SortedSet], options: Options) -> Iterator[list[Scored]]:
-    return combination.pieces([*map(Source, values, options.weights, repeat(options.counts))], options.join)
-
-
-def _ordered(pieces: Iterator[list[Scored]], join: Join) -> list[Scored]:
-    """Return each member once, in the order of a sorted set."""
-    scores: dict[bytes, float] = {}
-    for piece in pieces:
-        for member, score in piece:
-            current = scores.get(member)
-            scores[member] = score if current is None else join(current, score)
-    # Scores alone are compared several times as fast as pairs. Members decide only among equal scores.
-    pairs = list(scores.items())
-    if len(set(scores.values())) < len(pairs):
-        pairs.sort(key=itemgetter(0))
-    pairs.sort(key=itemgetter(1))
-    return pairs
+def _steps(
+    combination: Combination, values: list[Set | SortedSet], options: Options, result: Scores | None
+) -> Iterator[int]:
+    """Put the members into ``result``, if there is one, piece by piece; yield how many each piece has given."""
+    for sources in combination.passes([*zip(values, options.weights, strict=True)]):
+        size = max(1, 2 * PIECE // len(sources))
+        for first in range(0, len(sources[0][0]), size):
+            yield combine(result, sources, first, size, combination.in_all, options.counts, options.join)
 
 
 def _is_long(combination: Combination, values: list[Set | SortedSet]) -> bool:
@@ -215,24 +141,14 @@ def _is_long(combination: Combination, values: list[Set | SortedSet]) -> bool:
     return walked >= LONG_FROM and is_long_part(walked, sum(sizes))
 
 
-def _join_into(result: SortedSet, pieces: Iterator[list[Scored]], join: Join) -> Pieces:
-    """Put members into a sorted set, and yield an empty list for each piece."""
-    for piece in pieces:
-        for member, score in piece:
-            current = result.get(member)
-            if current == 0:
-                result.remove(member)  # To ``put``, 0 and -0 are the same score.
-            result.put(member, score if current is None else join(current, score))
-        yield []
-
-
 def _reply_later(combination: Combination, values: list[Set | SortedSet], options: Options) -> LongReply:
     """Return the result as a long reply. A temporary sorted set puts the members in order."""
     result = SortedSet()
 
     def pieces_of(copies: list[Set | SortedSet]) -> Pieces:
-        yield from _join_into(result, _pieces(combination, copies, options), options.join)
-        yield from range_reply_pieces(result, 0, len(result), from_highest=False, with_scores=options.with_scores)
+        for _ in _steps(combination, copies, options, result):
+            yield []
+        yield from range_pieces(result, 0, len(result), names=True, values=options.with_scores, backwards=False)
 
     reply = later_of_all(PairsReply if options.with_scores else list, values, pieces_of)
     reply.copies.append(result)
@@ -246,7 +162,10 @@ def _answering(combination: Combination, words: frozenset[bytes]) -> Handler:
         values, options = _asked(ctx, args, 1, words)
         if _is_long(combination, values):
             return _reply_later(combination, values, options)
-        return members_reply(_ordered(_pieces(combination, values, options), options.join), options.with_scores)
+        result = SortedSet()
+        for _ in _steps(combination, values, options, result):
+            pass
+        return range_reply(ctx, result, 0, len(result), names=True, values=options.with_scores, backwards=False)
 
     return run
 
@@ -257,8 +176,8 @@ def _storing(combination: Combination, words: frozenset[bytes], event: bytes) ->
     def run(ctx: Context, args: Args) -> Reply:
         values, options = _asked(ctx, args, 2, words)
         ctx.expect(combination.walked([*map(len, values)]))
-        result = SortedSet()
-        for _ in _join_into(result, paced(_pieces(combination, values, options)), options.join):
+        result = Scores() if is_skiplist(ctx.db.get(args[1])) else SortedSet()
+        for _ in paced(_steps(combination, values, options, result)):
             pass
         return store(ctx, args[1], result, event)
 
@@ -296,8 +215,8 @@ def zintercard(ctx: Context, args: Args) -> Reply:
     """Counts the members of the intersection of sorted sets."""
     values, options = _asked(ctx, args, 1, frozenset({b"LIMIT"}))
 
-    def pieces_of(sources: list[Set | SortedSet]) -> Iterator[list[Scored]]:
-        pieces = _pieces(INTERSECTION, sources, options)
+    def pieces_of(sources: list[Set | SortedSet]) -> Iterator[list[None]]:
+        pieces = ([None] * count for count in _steps(INTERSECTION, sources, options, None))
         return part_of(pieces, 0, options.limit) if options.limit else pieces
 
     if _is_long(INTERSECTION, values):

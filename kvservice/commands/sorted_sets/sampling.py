@@ -14,9 +14,9 @@ from kvservice.commands.base.collections import read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.random_members import OUT_OF_RANGE, count_of, picked
 from kvservice.commands.base.random_members_sliced import are_many, picked_later
-from kvservice.commands.base.sliced_reads import LONG_FROM
+from kvservice.commands.base.range_replies import range_reply
 from kvservice.commands.generic.scan_members import scan_members
-from kvservice.commands.sorted_sets.encodings import LISTPACK, Scored, members_reply, range_reply_later
+from kvservice.commands.sorted_sets.encodings import LISTPACK, Scored, members_reply
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
 from kvservice.protocol.encoding import format_double
@@ -51,9 +51,7 @@ def zrandmember(ctx: Context, args: Args) -> Reply:
     if members is None:
         return []
     if count >= len(members):
-        if len(members) >= LONG_FROM:
-            return range_reply_later(members, 0, len(members), from_highest=True, with_scores=with_scores)
-        return members_reply(members.range(0, len(members))[::-1], with_scores)
+        return range_reply(ctx, members, 0, len(members), names=True, values=with_scores, backwards=True)
     if are_many(members, count):
         kind = PairsReply if with_scores else list
         return picked_later(

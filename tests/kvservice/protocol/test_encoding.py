@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable, Sequence
+from decimal import Decimal
 from unittest.mock import patch
 
 import hiredis
@@ -122,6 +124,16 @@ def test_formatted_double_parses_back_to_same_value(value: float) -> None:
     assert float(format_double(value)) == value
 
 
+def test_fraction_has_the_digits_that_python_prints() -> None:
+    rng = random.Random(0)
+    for _ in range(5000):
+        any_digits = rng.random() * 2.0 ** rng.randrange(-12, 53)
+        # Some of these lie exactly between two shortest forms.
+        halved = rng.randrange(1 << 53) / (1 << rng.randrange(9))
+        for value in (any_digits, round(any_digits, rng.randrange(9)), halved):
+            assert Decimal(format_double(value).decode()) == Decimal(repr(value))
+
+
 @pytest.mark.parametrize(
     ("value", "text"),
     [
@@ -139,6 +151,9 @@ def test_formatted_double_parses_back_to_same_value(value: float) -> None:
         (1.5e300, b"1.5e+300"),
         (0.00001, b"0.00001"),
         (1e-7, b"1e-7"),
+        (0.00123456789, b"0.00123456789"),
+        (1700000000.654321, b"1700000000.654321"),
+        (-12345.1234567, b"-1.23451234567e+4"),
         (5e-324, b"5e-324"),
         (123456789012345680.0, b"123456789012345680"),
         (float("inf"), b"inf"),

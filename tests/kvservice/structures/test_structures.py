@@ -56,6 +56,8 @@ def check_table(ours: Any, model: Rows, name: str) -> None:
         assert ours.range(0, ALL) == in_order
         assert ours.range(7, 9) == in_order[7:16]
         assert ours.names(7, 9) == [key for key, _score in in_order[7:16]]
+        backwards = [part for pair in in_order[7:207][::-1] for part in pair]
+        assert packed.fill([], ours, 7, 200, names=True, values=True, backwards=True) == backwards
 
 
 @pytest.mark.slow
@@ -101,8 +103,9 @@ def test_hashes_sets_and_sorted_sets_support_bulk_put_get_and_remove(count: int)
     assert fields.items() == [(b"0", b"new"), *pairs[1:]]
     assert fields.get_all([b"HMGET", b"key", b"1", b"none"], 2) == [b"1", None]
     with_scores = [b"ZADD", b"key", *[text for pair in pairs for text in pair]]
-    assert scored.put_all(with_scores, 3, [*map(float, range(count))]) == (count, count)
-    assert scored.put_all(with_scores[:8], 3, [0.0, 7.0, 2.0]) == (0, 1)
+    scored.put_all(with_scores, 3, [*map(float, range(count))])
+    assert len(scored) == count
+    scored.put_all(with_scores[:8], 3, [0.0, 7.0, 2.0])
     assert scored.get_all([b"ZMSCORE", b"key", b"1", b"none"], 2) == [7.0, None]
     for table in (fields, members, scored):
         assert table.remove_all([b"REMOVE", b"key", b"1", b"none", b"2", b"1"], 2) == 2
@@ -247,3 +250,27 @@ def test_sorted_set_copy_stays_valid_after_original_is_freed() -> None:
         *(b"new %d" % number for number in range(50)),
         *(b"%d" % number for number in range(50, 1000)),
     ]
+
+
+@pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
+def test_object_of_a_table_takes_32_bytes(name: str) -> None:
+    # A C method would add a pointer, and the allocator would round that up to 48.
+    assert getattr(packed, name).__basicsize__ == 32
+
+
+@pytest.mark.parametrize("size", [5, 40, 600])
+def test_members_that_are_moved_between_tables_keep_their_long_names_alive_and_no_longer(size: int) -> None:
+    long = bytes(bytearray(b"n" * 300))
+    before = sys.getrefcount(long)
+    names, scored, joined, placed, copied = new("Set"), new("SortedSet"), new("Scores"), new("SortedSet"), new("Set")
+    names.extend([long, *TEXTS[4 : size + 4]])
+    scored.extend([(text, 0.0) for text in [*TEXTS[6 : size + 6], long]])
+    for source in (scored, names):
+        packed.combine(joined, [(source, 2.0)], 0, ALL, in_all=True, is_counted=False, join=0)
+    packed.extend_from(placed, names, 0, ALL, joined)
+    packed.extend_from(copied, joined, 0, ALL)
+    assert placed.items() == [(text, 2.0) for text in names.items()]
+    assert sorted(copied.items()) == sorted([long, *TEXTS[4 : size + 6]])
+    assert sys.getrefcount(long) == before + 5
+    del names, scored, joined, placed, copied, source
+    assert sys.getrefcount(long) == before

@@ -15,10 +15,10 @@ from kvservice.commands.base.sliced_reads import LONG_FROM, at_once
 from kvservice.errors import RequestError
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
-from kvservice.protocol.long_reply import LongReply
+from kvservice.protocol.long_reply import EncodedPart, LongReply
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
-from kvservice.protocol.reply_forms import made_for
+from kvservice.protocol.reply_forms import choose_pieces, made_for
 from kvservice.protocol.session import Kind, Session
 from kvservice.structures import Set
 from tests.harness.inprocess import InProcess
@@ -102,6 +102,7 @@ def test_large_reply_is_same_for_local_forwarded_and_internal_callers(filled: In
     def made(session: Session, reply: Reply) -> Reply:
         if not isinstance(reply, LongReply):
             return reply
+        choose_pieces(session, reply)
         result = at_once(made_for(session, reply))
         for copy in reply.copies:
             while copy.free(1000):
@@ -126,8 +127,19 @@ def test_large_reply_is_built_in_small_pieces(filled: InProcess, line: str) -> N
     assert max(lengths) < SIZE // 2
 
 
+@pytest.mark.parametrize("line", ["HGETALL hash", "LRANGE list 0 -1", "SMEMBERS set", "ZRANGE zset 0 -1 WITHSCORES"])
+def test_large_range_is_encoded_in_several_steps_without_objects(filled: InProcess, line: str) -> None:
+    reply = started(filled, line)
+    choose_pieces(caller(Kind.CONNECTION, fd=9), reply)
+    _head, *pieces = reply.pieces
+    assert len(pieces) > 1
+    assert {type(part) for piece in pieces for part in piece} == {EncodedPart}
+
+
 def test_large_list_elements_are_not_concatenated_into_one_buffer_for_reply(filled: InProcess) -> None:
-    parts: Any = at_once(made_for(caller(Kind.CONNECTION, fd=9), started(filled, "LRANGE heavy 0 -1")))
+    client, reply = caller(Kind.CONNECTION, fd=9), started(filled, "LRANGE heavy 0 -1")
+    choose_pieces(client, reply)
+    parts: Any = at_once(made_for(client, reply))
     assert parts[1:] == filled.say("LRANGE heavy 0 -1")
 
 
