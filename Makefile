@@ -382,7 +382,7 @@ core-coverage: install ## More tests: Check that the tests of the consensus core
 	$(BIN)/coverage report
 
 .PHONY: bench
-bench: debian-bench bench-tools ## Benchmarks: Measure all published figures, 40 minutes; needs root, Go and Node; BENCH_ARGS="--help"
+bench: debian-bench bench-tools ## Benchmarks: Measure all published figures, 50 minutes; needs root, Go and Node; BENCH_ARGS="--help"
 	$(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: cost
@@ -393,8 +393,12 @@ cost: install bullmq ## Benchmarks: Count the bytecodes of a job, and compare th
 soak: install bench-tools ## More tests: Run three nodes with large data and real applications for 40 minutes; SOAK_ARGS="--minutes 10"
 	$(BIN)/python -m bench.soak $(SOAK_ARGS)
 
+.PHONY: bench-breadth
+bench-breadth: debian-bench bench-tools ## Benchmarks: Measure what every operation costs on each interface, 10 minutes; needs Go; BENCH_ARGS="--help"
+	$(BIN)/python -m bench.breadth $(BENCH_ARGS)
+
 .PHONY: bench-redis
-bench-redis: debian-bench bench-tools ## Benchmarks: Compare more commands and settings with Redis, 20 minutes; BENCH_ARGS="--only NAME"
+bench-redis: debian-bench bench-tools ## Benchmarks: Compare more settings with Redis, 15 minutes; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.redis $(BENCH_ARGS)
 
 .PHONY: bench-features

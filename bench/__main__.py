@@ -1,4 +1,4 @@
-"""Measure all published figures. It takes about 40 minutes, and needs a machine that does nothing else.
+"""Measure all published figures. It takes about 50 minutes, and needs a machine that does nothing else.
 
 Each part is saved to bench/results when it ends. A part that fails does not stop the others, and leaves its earlier
 result as it was. Afterwards, `make bench-docs` updates the pages.

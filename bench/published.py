@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -46,7 +46,10 @@ PARTS: Final = {
     "tls": Part("bench.redis --only tls --rounds 3 --seconds 2.5", "--quick --rounds 1 --seconds 0.1"),
     "failover": Part("bench.cluster.failovers", "--faults 1"),
     "grpc": Part("bench.cluster.request_ids", "--rounds 1 --seconds 0.3 --filled 1000"),
-    "memory": Part("bench.features.process_memory", "--scale 0.02"),
+    "breadth": Part(
+        "bench.breadth --part commands cluster grpc http python tools", "--rounds 1 --only (?i)^get$"
+    ),
+    "memory": Part("bench.breadth --part memory", "--only ^counter$"),
     "start": Part("bench.redis --only start --rounds 3", "--quick --rounds 1"),
     "documents": Part("bench.features.documents", "--documents 10000"),
     "slow-disks": Part("bench.cluster.slow_disks", "--only syncs-350ms"),
@@ -78,9 +81,23 @@ def problems(results: Results) -> Iterator[str]:
             yield f"{name} was measured with uncommitted changes"
         if environment["versions"]["redan"] not in (version, released):
             yield f"{name} is of version {environment['versions']['redan']}, and this is {version}"
-    for what, fields in (("commits", ["commit"]), ("machines", MACHINE), ("versions of software", ["versions"])):
-        groups: dict[str, list[str]] = {}
-        for name, result in results.items():
-            groups.setdefault(", ".join(str(result["environment"][field]) for field in fields), []).append(name)
-        if len(groups) > 1:
-            yield f"different {what}: " + "; ".join(f"{' '.join(names)} ({each})" for each, names in groups.items())
+    yield from _differences(results, "machines", MACHINE)
+    for some in by_version(results).values():
+        yield from _differences(some, "commits", ["commit"])
+        yield from _differences(some, "versions of software", ["versions"])
+
+
+def by_version(results: Results) -> dict[str, Results]:
+    """Group results by the version of Redan. Until a release, some may be of the previous one."""
+    groups: dict[str, Results] = {}
+    for name, result in results.items():
+        groups.setdefault(result["environment"]["versions"]["redan"], {})[name] = result
+    return groups
+
+
+def _differences(results: Results, what: str, fields: Sequence[str]) -> Iterator[str]:
+    groups: dict[str, list[str]] = {}
+    for name, result in results.items():
+        groups.setdefault(", ".join(str(result["environment"][field]) for field in fields), []).append(name)
+    if len(groups) > 1:
+        yield f"different {what}: " + "; ".join(f"{' '.join(names)} ({each})" for each, names in groups.items())

@@ -18,7 +18,7 @@ from bench.apps.picture import picture
 from bench.lib.comparison import figure_table
 from bench.lib.experiment import progress, side_by_side, table_text
 from bench.lib.report import ROOT, table
-from bench.published import PARTS, PUBLISHED, QUICK, Results, problems, read
+from bench.published import PARTS, PUBLISHED, QUICK, Results, by_version, problems, read
 from bench.waits.jobs import JOBS
 
 PAGES: Final = ("README.md", "docs/reference/performance.md")
@@ -83,16 +83,23 @@ def waits(result: apps.Result) -> str:
 def origin(results: Results) -> str:
     """Return what was measured, when, and on which machine."""
     environments = {name: result["environment"] for name, result in results.items()}
-    last = max(environments.values(), key=lambda environment: environment["date"])
-    facts = last | last["versions"] | {"day": last["date"].split()[0]}
+    most, *others = sorted(by_version(results).values(), key=len, reverse=True)
     text = (
         "Redan {redan} (commit {commit}), Redis {redis-server} and etcd {etcd} were measured on {day}.\n"
         "The machine had {cores} cores of {cpu}, {memory_gib} GiB of memory, {system} and {file_system}.\n"
         "Redan ran on {python}."
-    ).format_map(facts)
+    ).format_map(_facts(most))
+    for some in others:
+        other = "are of Redan {redan} (commit {commit}), measured on {day}.".format_map(_facts(some))
+        text += f"\nThe sections on {' and '.join(some)} {other}"
     if busy := [name for name, environment in environments.items() if environment["busy_cores"] > BUSY_CORES_MAX]:
         text += f"\nThe machine had other work when these parts began: {', '.join(busy)}."
     return text
+
+
+def _facts(results: Results) -> dict[str, object]:
+    last = max((result["environment"] for result in results.values()), key=lambda environment: environment["date"])
+    return last | last["versions"] | {"day": last["date"].split()[0]}
 
 
 def _both_sizes(results: Results) -> apps.Result:

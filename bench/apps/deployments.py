@@ -137,11 +137,11 @@ def deployed(
             if len(servers) == 1:
                 [port] = stack.enter_context(distant([server.port])) if has_delays else [server.port]
                 options = [*options, "--replicaof", "127.0.0.1", str(port)]
-        _wait_for_replicas(servers[0], nodes - 1)
+        wait_for_replicas(servers[0], nodes - 1)
         yield Deployment(product, [server.port for server in servers], [server.pid for server in servers])
 
 
-def _wait_for_replicas(primary: Redis, count: int) -> None:
+def wait_for_replicas(primary: Redis, count: int) -> None:
     deadline = monotonic() + SYNC_SECONDS_MAX
     with primary.client() as client:
         while client.call(b"INFO", b"replication").count(b"state=online") < count:

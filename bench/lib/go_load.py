@@ -42,16 +42,16 @@ def go_program() -> str | None:
     return shutil.which("go") or (str(usual) if usual.exists() else None)
 
 
-def build() -> Path:
-    """Build the client and return its path; raises RuntimeError with the output of the step that failed."""
+def build(source: Path = SOURCE) -> Path:
+    """Build the client, or another program with its dependencies, and return its path. Raise RuntimeError."""
     go = go_program()
     if go is None:
         raise RuntimeError("bench: no Go tool chain: install Go, the client of both clusters is written in it")
-    command = [go, "build", "-buildvcs=false", "-o", str(BUILD / "grpc_load"), "."]
+    command = [go, "build", "-buildvcs=false", "-o", str(BUILD / source.stem), str(source)]
     ran = subprocess.run(command, cwd=SOURCE, capture_output=True, text=True, check=False, timeout=BUILD_SECONDS_MAX)
     if ran.returncode:
         raise RuntimeError(f"{' '.join(command)} failed:\n{ran.stdout}{ran.stderr}")
-    return BUILD / "grpc_load"
+    return BUILD / source.stem
 
 
 def run_grpc_load(

@@ -20,8 +20,6 @@ from bench.lib.comparison import Figures, figure_table, load_table
 from bench.lib.load import KEYS
 from bench.lib.report import REDIS_SERVER, write
 from bench.lib.servers import allow_many_connections
-from bench.redis.default_set import measure_default_set
-from bench.redis.feeds import measure_feeds
 from bench.redis.grpc_servers import measure_servers
 from bench.redis.million import MillionPlan, measure_stalls, measure_starts
 from bench.redis.throughput import Plan, measure_connections, measure_limits
@@ -31,15 +29,13 @@ from bench.redis.wakeups import measure_wakeups
 SECTIONS: Final = {
     "limits": "50 clients, with a limit of memory or with listeners",
     "tls": "50 clients, TLS on both sides",
-    "commands": "50 clients, values of 3 bytes",
     "wakeups": "A client that waits for a list, durable",
-    "feeds": "Messages and streams, 50 clients",
     "connections": "Many connections",
     "stall": "Snapshot under a probe",
     "start": "Start",
     "grpc": "gRPC calls, 50 connections",
 }
-LOADS: Final = ("commands", "limits", "connections", "feeds", "grpc")
+LOADS: Final = ("limits", "connections", "grpc")
 """The sections that have several figures for each load, which are shown in one row."""
 FULL_ROUNDS: Final = 5
 FULL_SECONDS: Final = 0.6
@@ -68,12 +64,8 @@ def measure(section: str, options: argparse.Namespace, say: Callable[[str], None
             measure_limits(Plan(rounds, seconds, keys=2000) if quick else Plan(rounds, seconds), figures, say)
         case "tls":
             measure_tls(rounds, seconds, 2000 if quick else KEYS, figures, say)
-        case "commands":
-            measure_default_set(rounds, seconds, figures, say)
         case "wakeups":
             measure_wakeups(rounds, seconds, figures, say)
-        case "feeds":
-            measure_feeds(rounds, seconds, figures, say)
         case "connections":
             plan = Plan(rounds, seconds, connections=(100,), keys=2000) if quick else Plan(rounds, seconds)
             measure_connections(plan, figures, say)

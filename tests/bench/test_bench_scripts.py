@@ -83,7 +83,7 @@ def numbers_of(figure: dict[str, Any]) -> list[float]:
     return [*figure["redis"]["values"], *figure["redan"]["values"]]
 
 
-@pytest.mark.parametrize("section", ["commands", "connections", "stall", "grpc"])
+@pytest.mark.parametrize("section", ["connections", "stall", "grpc"])
 def test_redis_comparison_benchmark_records_one_value_per_server_and_round(section: str, tmp_path: Path) -> None:
     skip_without_redis()
     # h2load stops after its time even if no call has been answered yet.
