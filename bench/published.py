@@ -46,9 +46,7 @@ PARTS: Final = {
     "tls": Part("bench.redis --only tls --rounds 3 --seconds 2.5", "--quick --rounds 1 --seconds 0.1"),
     "failover": Part("bench.cluster.failovers", "--faults 1"),
     "grpc": Part("bench.cluster.request_ids", "--rounds 1 --seconds 0.3 --filled 1000"),
-    "breadth": Part(
-        "bench.breadth --part commands cluster grpc http python tools", "--rounds 1 --only (?i)^get$"
-    ),
+    "breadth": Part("bench.breadth --part commands cluster grpc http python tools", "--rounds 1 --only (?i)^get$"),
     "memory": Part("bench.breadth --part memory", "--only ^counter$"),
     "start": Part("bench.redis --only start --rounds 3", "--quick --rounds 1"),
     "documents": Part("bench.features.documents", "--documents 10000"),

@@ -16,7 +16,6 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Iterator
-from functools import partial
 from typing import Final
 
 import uvicorn
@@ -27,27 +26,18 @@ from prometheus_client.registry import Collector
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
-from starlette.routing import BaseRoute, Mount, Route
+from starlette.routing import Mount, Route
 from starlette.types import ASGIApp, Receive, Scope, Send
-from uvicorn.protocols.http.h11_impl import H11Protocol
 
+from kvservice.http.caller import CONNECTIONS_MAX, Caller
 from kvservice.node.health import NodeHealth
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
 from kvservice.security.handshakes import Handshakes
 from kvservice.settings.values import HostPort
 from kvservice.sockets.listening import bound
-from replication.unauthenticated import of_busiest_host
 
 BACKLOG: Final = 128  # enough for probes and a scraper or two; the kernel refuses the rest
-CONNECTIONS_MAX: Final = 64
-"""Connections that have authenticated. One more evicts an idle one, or else the one that has waited longest."""
-SPARE_CONNECTIONS: Final = 8
-"""Other connections have these and the unused places, and evict only each other. So probes always get through."""
-PIPELINED_BYTES_MAX: Final = 64 * 1024
-"""Unparsed input of a connection that has not authenticated, beyond one read. uvicorn reads more for each request."""
-HEADERS_MAX: Final = 200
-"""A parsed header takes far more memory than its bytes. Common proxies allow 100."""
 CALL_SECONDS: Final = 30.0
 """A connection is closed if it does not complete a request and its response within this time."""
 IDLE_SECONDS: Final = 660
@@ -56,12 +46,6 @@ that closes: a request that crosses the node's close fails with 502."""
 STOP_SECONDS: Final = 2.0
 DATE_SECONDS: Final = 1.0
 SAMPLES_A_SLICE: Final = 64  # the library takes 7 us per line, so a slice takes half a millisecond
-ABORT: Final = "abort"
-"""Key in the ``state`` of a request's ASGI scope; its value is a function that aborts the connection."""
-AUTHENTICATED: Final = "authenticated"
-"""Likewise; the function reports that the request has valid credentials."""
-CERTIFICATE: Final = "certificate"
-"""Likewise; the value is the client's verified certificate, as ``getpeercert`` returns it, or None."""
 
 _log = Log("admin")
 
@@ -142,14 +126,23 @@ class AdminPlane:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(task, STOP_SECONDS)
 
-    def application(self) -> Starlette:
+    def application(self) -> ASGIApp:
         """Return the HTTP application, which tests call without a socket."""
-        application = Starlette(routes=[*self._probes(), Route("/metrics", self._metrics)])
-        if self._pages is not None:
-            application.router.default = self._pages
+        routes = self.routes()
+        own, paths = Starlette(routes=routes), {route.path for route in routes}
+        pages = self._pages or own
+
+        # Passing through Starlette's router and middleware would cost more than most commands.
+        async def application(scope: Scope, receive: Receive, send: Send) -> None:
+            await (own if scope["path"].rstrip("/") in paths else pages)(scope, receive, send)
+
         return application
 
-    def _probes(self) -> list[BaseRoute]:
+    def routes(self) -> list[Route]:
+        """Return the routes that this class answers itself."""
+        return [*self._probes(), Route("/metrics", self._metrics)]
+
+    def _probes(self) -> list[Route]:
         return [Route("/livez", self._live), Route("/startupz", self._started), Route("/readyz", self._ready)]
 
     async def _live(self, _request: Request) -> Response:
@@ -191,103 +184,6 @@ class _OneFamily(Collector):
 
     def collect(self) -> Iterator[Metric]:
         yield self._family
-
-
-class Caller(H11Protocol):
-    """A connection to the admin port."""
-
-    is_authenticated = False
-    """Whether any of its requests has had valid credentials."""
-    is_evicted = False
-    since_s = 0.0
-    """The event loop time of the connect, of the start of the current request, or else of the last response."""
-    without_certificate: ASGIApp | None = None
-    """The application to use if the client presents no certificate; None if no certificate is required."""
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether the last response has been sent, and no byte of another request has arrived."""
-        return self.timeout_keep_alive_task is not None and not self.transport.get_write_buffer_size()
-
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Accept the connection. If the port is full, evict another that has not authenticated."""
-        super().connection_made(transport)
-        certificate = transport.get_extra_info("peercert")
-        self.app_state = self.app_state | {
-            ABORT: transport.abort,
-            AUTHENTICATED: self._authenticated,
-            CERTIFICATE: certificate,
-        }
-        if self.without_certificate is not None and not certificate:
-            self.app = self.without_certificate
-        self.since_s = self.loop.time()
-        self._requests: set[asyncio.Timeout] = set()
-        self.app = partial(self._serve, self.app)
-        others = self._others()
-        if len(others) >= CONNECTIONS_MAX + SPARE_CONNECTIONS:
-            unknown = (one for one in others if not one.is_authenticated)
-            of_busiest_host(unknown, lambda one: one.client[0] if one.client else "").evict()
-
-    def _authenticated(self) -> None:
-        if not self.is_authenticated:
-            self.is_authenticated = True
-            known = [one for one in self._others() if one.is_authenticated]
-            if len(known) >= CONNECTIONS_MAX:
-                known[0].evict()
-
-    def evict(self) -> None:
-        """Close the connection at once."""
-        self.is_evicted = True
-        self.transport.abort()
-
-    def _others(self) -> list["Caller"]:
-        """Return the other connections, in the order of eviction."""
-        # Closing ones count too: they wait for their client to read the response, or to end the TLS session.
-        callers = (one for one in self.connections if isinstance(one, Caller) and not one.is_evicted)
-        return sorted((one for one in callers if one is not self), key=lambda one: (not one.is_idle, one.since_s))
-
-    async def _serve(self, application: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
-        if self not in self.connections:
-            return
-        if len(scope["headers"]) > HEADERS_MAX:
-            application = PlainTextResponse("too many headers\n", 431, {"connection": "close"})
-        timeout = asyncio.timeout(None)
-        try:
-            async with timeout:
-                self._requests.add(timeout)
-                await application(scope, receive, send)
-        except TimeoutError:
-            if not timeout.expired():
-                raise
-        finally:
-            self._requests.discard(timeout)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        """End an unauthenticated request too, or a caller could pile them up by reconnecting."""
-        super().connection_lost(exc)
-        # Break the reference cycles, so that the buffers are freed without the garbage collector.
-        self.app, self.app_state = None, {}
-        self._unset_keepalive_if_required()
-        if self.cycle is not None:
-            self.cycle.on_response = lambda: None
-            self.scope["state"][AUTHENTICATED] = lambda: None
-        if not self.is_authenticated:
-            for timeout in self._requests:
-                timeout.reschedule(0)
-
-    def data_received(self, data: bytes) -> None:
-        """Start the timeout of a request at its first byte."""
-        if not self.is_authenticated and len(self.conn.trailing_data[0]) > PIPELINED_BYTES_MAX:
-            self.transport.abort()
-            return
-        if self.is_idle:
-            self.since_s = self.loop.time()
-        super().data_received(data)
-
-    def on_response_complete(self) -> None:
-        """Restart the timeout, for the rest of the response and for a pipelined request."""
-        super().on_response_complete()
-        self.since_s = self.loop.time()
 
 
 class _NodeUvicorn(uvicorn.Server):

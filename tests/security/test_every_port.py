@@ -13,9 +13,10 @@ import pytest
 import redis
 
 from kvservice.gateway.logins import LARGE_BYTES_MAX
-from kvservice.http.admin import CONNECTIONS_MAX, SPARE_CONNECTIONS, AdminPlane
+from kvservice.http.admin import AdminPlane
 from kvservice.http.api.pages import PAGES
 from kvservice.http.api.routes import ROUTES
+from kvservice.http.caller import CONNECTIONS_MAX, SPARE_CONNECTIONS
 from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from redan.raft.v1 import raft_pb2
@@ -32,7 +33,7 @@ BEARER = {"authorization": f"Bearer {PASSWORD}"}
 LOGIN = f"AUTH {PASSWORD}\r\n".encode()
 PLANES = [name.removesuffix("_addr") for name in Config.model_fields if re.fullmatch(r"(?!advertise).*_addr", name)]
 OPEN_PATHS = [
-    *(route.path for route in AdminPlane(None, None, None).application().routes),
+    *(route.path for route in AdminPlane(None, None, None).routes()),
     *PAGES,
     "/openapi.json",
 ]

@@ -15,7 +15,7 @@ from contextlib import ExitStack
 import pytest
 from cryptography import x509
 
-from kvservice.http.admin import CONNECTIONS_MAX
+from kvservice.http.caller import CONNECTIONS_MAX
 from kvservice.security.client_tls import end_of
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from replication.peer_pems import PeerTls

@@ -11,11 +11,11 @@ Leaves to the caller: connections, TLS, probes and metrics (http/admin).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
-from starlette.requests import ClientDisconnect, Request
+from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
@@ -32,6 +32,7 @@ from kvservice.http.api.call import Call
 from kvservice.http.api.decoding import age_ms_of, body_bytes_max, body_of, query_of, received, request_id_of
 from kvservice.http.api.errors import HttpError, error_of_request, failure_of, headers_of, status_of
 from kvservice.http.api.pages import page_for
+from kvservice.http.api.request import Request
 from kvservice.http.api.routes import ROUTES, Route
 from kvservice.http.api.sending import json_response
 from kvservice.http.api.values import Strict
@@ -53,6 +54,8 @@ HEADERS: Final = {
     "referrer-policy": "same-origin",
     "x-content-type-options": "nosniff",
 }
+_RAW_HEADERS: Final = [(name.encode(), value.encode()) for name, value in HEADERS.items()]
+_ROUTES: Final = {route.path: {one.method: one for one in ROUTES if one.path == route.path} for route in ROUTES}
 
 
 class WebApplication:
@@ -86,7 +89,7 @@ class WebApplication:
         """Answer one request."""
         request = Request(scope, receive)
         try:
-            page = await page_for(request) if request.method in ("GET", "HEAD") else None
+            page = await page_for(request) if scope["method"] in ("GET", "HEAD") else None
             response = page or await self._answer(request, _route_of(request))
         except ClientDisconnect:
             return
@@ -94,7 +97,7 @@ class WebApplication:
             error = self._gate.as_error("HTTP", exception)
             response = self._json(request, failure_of(error), status_of(error))
             response.headers.update(headers_of(error))
-        response.headers.update(HEADERS)
+        response.raw_headers += _RAW_HEADERS
         await response(scope, receive, send)
 
     def end_all(self) -> None:
@@ -124,9 +127,8 @@ class WebApplication:
                 parts = {"query": query, "body": body_of(body, route.types.get("body", Strict))}
                 arguments = {name: part for name, part in parts.items() if name in route.types}
                 call = Call(self._machine, self._this_node, self._vitals, session, request_id, age_ms)
-                handler = session.task = asyncio.ensure_future(route.handler(call, **arguments))
                 try:
-                    result = await _while_wanted(request, handler)
+                    result = await _until_ended(session, route.handler(call, **arguments))
                 except RedanError as error:
                     only_reads = route.method == "GET" or call.has_only_read
                     raise error_of_request(error, is_evicted=session.is_evicted, only_reads=only_reads) from None
@@ -136,7 +138,7 @@ class WebApplication:
             session.forget()
 
     def _json(self, request: Request, body: msgspec.Struct, status: int) -> Response:
-        return json_response(body, status, self._this_node.buffers, guards.address_of(request))
+        return json_response(body, status, self._this_node.buffers, request.address)
 
     def _open_session(self, request: Request, user: bytes) -> ApiSession:
         session = ApiSession(
@@ -145,7 +147,7 @@ class WebApplication:
             self._ids,
             self._timers,
             self._connections,
-            guards.address_of(request),
+            request.address,
             asyncio.get_running_loop(),
         )
         session.is_tls = request.scope["scheme"] == "https"
@@ -155,10 +157,10 @@ class WebApplication:
 
 
 def _route_of(request: Request) -> Route:
-    routes = {route.method: route for route in ROUTES if route.path == request.scope["path"]}
+    routes, method = _ROUTES.get(request.scope["path"]), request.scope["method"]
     if not routes:
         raise HttpError(404, "NO_SUCH_ROUTE", "There is no such route. /docs and /openapi.json list them all.")
-    route = routes.get("GET" if request.method == "HEAD" else request.method)
+    route = routes.get("GET" if method == "HEAD" else method)
     if route is None:
         error = HttpError(405, "WRONG_METHOD", f"This route takes {', '.join(routes)}.")
         error.headers["allow"] = ", ".join(routes)
@@ -166,19 +168,25 @@ def _route_of(request: Request) -> Route:
     return route
 
 
-async def _while_wanted(request: Request, handler: asyncio.Task[msgspec.Struct]) -> msgspec.Struct:
-    """Return a handler's result, or cancel the handler if the client disconnects or the request times out."""
-    # The body has been read, so the next message is the disconnect.
-    disconnect = asyncio.ensure_future(request.receive())
+async def _until_ended(session: ApiSession, handler: Awaitable[msgspec.Struct]) -> msgspec.Struct:
+    """Return a handler's result, unless the session is closed from outside or the request times out first."""
+    task = session.task = asyncio.current_task()
+    assert task is not None
+    timer = task.get_loop().call_later(ANSWER_SECONDS, _time_out, session)
     try:
-        await asyncio.wait((handler, disconnect), timeout=ANSWER_SECONDS, return_when=asyncio.FIRST_COMPLETED)
-        if handler.cancelled():
-            raise SessionEnded
-        if handler.done():
-            return handler.result()
-        if disconnect.done():
-            raise ClientDisconnect
-        raise OutcomeUnknownError(f"outcome: no reply within {ANSWER_SECONDS:.0f} s, the longest wait over HTTP")
+        return await handler
+    except asyncio.CancelledError:
+        # A cancellation for a lost connection passes through.
+        if not session.is_killed:
+            raise
+        task.uncancel()
+        raise session.error_when_closed or SessionEnded() from None
     finally:
-        handler.cancel()
-        disconnect.cancel()
+        timer.cancel()
+        session.task = None
+
+
+def _time_out(session: ApiSession) -> None:
+    text = f"outcome: no reply within {ANSWER_SECONDS:.0f} s, the longest wait over HTTP"
+    session.error_when_closed = OutcomeUnknownError(text)
+    session.close()

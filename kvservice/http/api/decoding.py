@@ -16,7 +16,7 @@ from urllib.parse import parse_qsl
 
 import msgspec
 from msgspec.inspect import IntType, ListType, Metadata, StructType, Type, UnionType, type_info
-from starlette.requests import Request
+from starlette.requests import ClientDisconnect
 
 from kvservice.dispatch.admission.entry_sizes import CARRIED_BYTES_MAX
 from kvservice.grpc.calls import Gate
@@ -25,6 +25,7 @@ from kvservice.grpc.field_counts import count_json_values
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.http.api.errors import HttpError
+from kvservice.http.api.request import Request
 from kvservice.http.api.values import Binary, Strict
 from kvservice.settings.config import Config
 from kvservice.settings.size_limits import COMMAND_OVERHEAD_BYTES
@@ -48,7 +49,8 @@ def body_bytes_max(config: Config) -> int:
 
 def query_of(request: Request, shape: type[Strict]) -> Strict:
     """Decode the query. Latin-1 preserves each byte of a key as one character. Raises InvalidField."""
-    pairs = parse_qsl(request.scope["query_string"].decode("latin-1"), keep_blank_values=True, encoding="latin-1")
+    query = request.scope["query_string"].decode("latin-1")
+    pairs = parse_qsl(query, keep_blank_values=True, encoding="latin-1") if query else ()
     parameters: dict[str, str] = {}
     for name, value in pairs:
         if name in parameters:
@@ -62,7 +64,7 @@ def query_of(request: Request, shape: type[Strict]) -> Strict:
 
 def request_id_of(request: Request) -> str:
     """Return the Idempotency-Key, empty if there is none. Raise InvalidField."""
-    request_id = request.headers.get(IDEMPOTENCY_KEY, "")
+    request_id = request.headers.get("idempotency-key", "")
     if not IDEMPOTENCY_KEY_FORM.match(request_id):
         raise InvalidField(IDEMPOTENCY_KEY, f"must have at most {ID_BYTES_MAX} printable ASCII characters")
     return request_id
@@ -70,7 +72,7 @@ def request_id_of(request: Request) -> str:
 
 def age_ms_of(request: Request) -> int:
     """Return the time since a retry's first attempt was sent; 0 for a first attempt. Raise InvalidField."""
-    if (age := request.headers.get(REQUEST_AGE)) is None:
+    if (age := request.headers.get("redan-request-age-ms")) is None:
         return 0
     if not REQUEST_AGE_FORM.fullmatch(age):
         raise InvalidField(REQUEST_AGE, "must be a whole number of milliseconds")
@@ -85,13 +87,19 @@ async def received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterato
     body, taken_bytes = bytearray(), 0
     try:
         with gate.requests.reading() as wait_for_room:
-            async for chunk in request.stream():
+            has_more = True
+            while has_more:
+                message = await request.receive()
+                if message["type"] != "http.request":
+                    raise ClientDisconnect
+                chunk, has_more = message.get("body", b""), message.get("more_body", False)
                 _check_length(len(body) + len(chunk), bytes_max)
-                # An empty chunk ends the body. All of the request is queued then, so it needs room for that.
                 await wait_for_room(max(announced_bytes, len(body)), len(chunk) or len(body))
                 gate.requests.take(len(chunk), len(body))
                 body += chunk
                 taken_bytes = len(body)
+            # All of the request is queued now, so it needs room for that.
+            await wait_for_room(len(body), len(body))
         async with gate.requests.decoded.taken(_decoded_bytes(body)):
             yield body
     finally:

@@ -15,22 +15,21 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable
+from functools import lru_cache
 from ipaddress import ip_address
 from typing import Final
-
-from starlette.requests import Request
 
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Loading, WrongPassword
 from kvservice.grpc.callers import authenticated, await_new_password
-from kvservice.http.admin import AUTHENTICATED, CERTIFICATE
 from kvservice.http.api.errors import HttpError
+from kvservice.http.api.request import Request
+from kvservice.http.caller import AUTHENTICATED, CERTIFICATE
 from kvservice.node.acl.certificate_users import await_new_user, user_named_by
 from kvservice.node.acl.users import Permissions
 from kvservice.protocol.reply import Pending
 from kvservice.security.protected_mode import is_loopback
 from kvservice.settings.config import Config
-from kvservice.settings.values import HostPort
 
 HOST: Final = re.compile(r"(?:\[([^\]]+)\]|([^:]+))(?::[0-9]*)?")
 PROXY_HEADERS: Final = ("forwarded", "x-forwarded-for", "x-real-ip")
@@ -38,15 +37,22 @@ PROXY_HEADERS: Final = ("forwarded", "x-forwarded-for", "x-real-ip")
 
 def check_host(request: Request, config: Config) -> None:
     """Raise HttpError unless the Host header is an IP address or a name of this node."""
-    found = HOST.fullmatch(request.headers.get("host", ""))
+    name = _name_in(request.headers.get("host", ""))
+    if name is not None and name not in _names_of(config):
+        text = f"This node does not answer as '{name}'. Use its IP address, or add the name to admin_hosts."
+        raise HttpError(421, "WRONG_HOST", text)
+
+
+@lru_cache(maxsize=16)
+def _name_in(host: str) -> str | None:
+    """Return the name in a Host header, or None if it has an IP address."""
+    found = HOST.fullmatch(host)
     name = (found[1] or found[2]).lower().removesuffix(".") if found else ""
-    if name in _names_of(config):
-        return
     try:
         ip_address(name)
     except ValueError:
-        text = f"This node does not answer as '{name}'. Use its IP address, or add the name to admin_hosts."
-        raise HttpError(421, "WRONG_HOST", text) from None
+        return name
+    return None
 
 
 def _names_of(config: Config) -> set[str]:
@@ -89,7 +95,7 @@ async def user_of(
     """
     if isinstance(status.refusal, Loading) and not is_status:
         raise Loading  # users and their passwords are part of what is being loaded
-    address = address_of(request)
+    address = request.address
     authorization = request.headers.get("authorization")
     certificate_user = b""
     if authorization is None:
@@ -104,7 +110,7 @@ async def user_of(
         await asyncio.sleep(error.delay_seconds)
         raise
     user = permissions.find(name)
-    is_local = is_loopback(address) and not any(header in request.headers for header in PROXY_HEADERS)
+    is_local = is_loopback(address) and request.headers.keys().isdisjoint(PROXY_HEADERS)
     if not is_local and name != certificate_user and (user is None or user.needs_no_password):
         if is_status:
             return name  # A stranger's connection must not displace those that have authenticated.
@@ -115,8 +121,3 @@ async def user_of(
         raise HttpError(403, "DENIED", text)
     request.scope["state"][AUTHENTICATED]()
     return name
-
-
-def address_of(request: Request) -> str:
-    """Return where a request comes from, as CLIENT LIST shows it."""
-    return str(HostPort(*request.client)) if request.client else ""

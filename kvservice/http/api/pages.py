@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Final
 
 import aiofiles
-from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
 from kvservice.http.api.openapi import document
+from kvservice.http.api.request import Request
 
 FOLDER: Final = Path(__file__).with_name("static")
 PAGES: Final = {"/": "index.html", "/docs": "docs.html"}

@@ -91,11 +91,12 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
     name = query_bytes(query.key)
     # The version is read first, so that a write which compares it fails after any change during the other reads.
     version = await _version_of(call, name) if query.with_version else UNSET
-    # A user who may only GET can still read strings.
-    answered = await call.run(b"TYPE", name) if call.may(b"TYPE", name) else None
-    kind = answered.text.decode() if isinstance(answered, Status) else "string"
     [summary] = await summarize(call, [name])
-    summary.type = kind
+    if not summary.type:
+        # A user who may only GET can still read strings. For others, TYPE has failed, and its error is wanted.
+        answered = await call.run(b"TYPE", name) if call.may(b"TYPE", name) else None
+        summary.type = answered.text.decode() if isinstance(answered, Status) else "string"
+    kind = summary.type
     key = Key(*astuple(summary))
     key.version = version
     if kind in LENGTH_COMMANDS:

@@ -8,7 +8,7 @@ Leaves to the caller: the size limit of a single reply (http/api/commands).
 
 from __future__ import annotations
 
-from asyncio import ensure_future, sleep
+from asyncio import sleep
 from base64 import b64encode
 from codecs import iterdecode
 from collections.abc import Callable, Iterator
@@ -20,8 +20,8 @@ import msgspec
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from kvservice.http.admin import ABORT
 from kvservice.http.api.values import reply_to_json, to_json
+from kvservice.http.caller import ABORT
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import ByProtocol, MapReply, PairsReply, Reply
@@ -84,14 +84,12 @@ class SlicedResponse(Response):
         self._abort()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send the response, and stop early if the client disconnects."""
+        """Send the response. The task is cancelled if the client disconnects (http/caller)."""
         self._abort = scope["state"][ABORT]
-        # The body of the request has been read or is not wanted, so the next message that matters is the disconnect.
-        gone = ensure_future(_disconnect(receive))
         try:
             self._buffers.hold(self, self._memory_bytes)
             await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
-            while not gone.done() and (encoded := next(self._slices, None)) is not None:
+            while (encoded := next(self._slices, None)) is not None:
                 await send({"type": "http.response.body", "body": encoded, "more_body": True})
                 await sleep(0)
         except Exception as error:
@@ -99,7 +97,6 @@ class SlicedResponse(Response):
             self.evict()
         finally:
             self._buffers.hold(self, 0)
-            gone.cancel()
         if self._is_aborted:
             await _disconnect(receive)
         else:

@@ -6,11 +6,11 @@ import weakref
 from types import SimpleNamespace
 
 import pytest
-from starlette.requests import Request
 
 from kvservice.grpc import request_memory
 from kvservice.grpc.request_memory import RequestMemory
 from kvservice.http.api.decoding import received
+from kvservice.http.api.request import Request
 from kvservice.node import memory_budget
 from tests.kvservice.fake_node import FakeNode
 

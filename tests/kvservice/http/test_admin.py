@@ -11,7 +11,8 @@ import pytest
 from prometheus_client import CollectorRegistry, Counter
 
 from kvservice.http import admin
-from kvservice.http.admin import CONNECTIONS_MAX, SAMPLES_A_SLICE, AdminPlane
+from kvservice.http.admin import SAMPLES_A_SLICE, AdminPlane
+from kvservice.http.caller import CONNECTIONS_MAX, SPARE_CONNECTIONS
 from kvservice.settings.values import HostPort
 from tests.harness.async_waiting import until
 
@@ -177,7 +178,7 @@ async def test_idle_admin_keep_alive_connection_stays_open_for_over_ten_minutes(
 async def test_admin_server_evicts_idle_connections_before_active_ones(plane: AdminPlane) -> None:
     callers = [await asyncio.open_connection(*plane.address[:2])]
     callers[0][1].write(b"GET")
-    for _ in range(CONNECTIONS_MAX + admin.SPARE_CONNECTIONS + 5):
+    for _ in range(CONNECTIONS_MAX + SPARE_CONNECTIONS + 5):
         callers.append(await asyncio.open_connection(*plane.address[:2]))
         await probe(*callers[-1])
     await probe(*callers[0], b"GET")

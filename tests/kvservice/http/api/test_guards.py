@@ -4,12 +4,12 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
-from starlette.requests import Request
 
 from kvservice.errors import Loading, WrongPassword
 from kvservice.http.api import guards
 from kvservice.http.api.decoding import body_bytes_max
 from kvservice.http.api.errors import HttpError
+from kvservice.http.api.request import Request
 from kvservice.http.api.routes import ROUTES
 from kvservice.node.acl.users import FAILURES_FREE, Permissions
 from kvservice.node.commands.registry import TABLE
@@ -157,7 +157,7 @@ def test_proxied_http_requests_need_password_even_without_protected_mode(http, r
 async def user_from(host, replica, *headers):
     scope = {"type": "http", "client": (host, 1), "headers": headers, "state": {guards.AUTHENTICATED: lambda: None}}
     return await guards.user_of(
-        Request(scope), replica.config, replica.this_node.permissions, replica.status, replica.catch_up
+        Request(scope, None), replica.config, replica.this_node.permissions, replica.status, replica.catch_up
     )
 
 
