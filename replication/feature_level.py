@@ -23,6 +23,7 @@ that applies entries or reads stored data may ask for a lower level.
    limits as replicated state, and limits on the keys that blocked clients wait for, on what a reply repeats, and on
    what one write answers or SORT stores. Text queries are ranked by default. A retry carries its age, and is refused if
    its request id may have been forgotten; long replies are dropped before their ids. RESTORE reads every RDB version.
+   Only the leader has the keys of WATCH.
 """
 
 from typing import Final

@@ -159,6 +159,7 @@ class ReplicaParts:
         self._config_changed(frozenset())
 
         self.watches = ClientWatches(machine, status, ids, timers, client, self.this_node)
+        self.dispatcher.on_watch_used = self.watches.note_use
         self.pubsub = PubSub(config, machine, status, ids, timers, client)
         self.monitors = Monitors(table, machine.context, timers.soon)
         self.tracking = Tracking(runner, holds, self.this_node.sessions, timers.soon)

@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, Protocol
 from msgspec import Struct
 from msgspec.structs import replace
 
+from kvservice.commands.internal.transactions import uses_leader_watch
 from kvservice.dispatch.admission.rules import ANSWERED
 from kvservice.dispatch.clients.deferred import answered_instead
 from kvservice.dispatch.execution.unfolding import unfolded
@@ -69,6 +70,11 @@ class Call(Struct, frozen=True):
         if (shared := self.spec) is not None and shared.is_script:
             return not shared.deny_oom
         return all(spec is ANSWERED or (spec.is_script and not spec.deny_oom) for spec in self.specs)
+
+    @property
+    def uses_leader_watch(self) -> bool:
+        """Whether it ends with a command about a watch on the leader. Admission has then answered all others."""
+        return uses_leader_watch(self.specs[-1], self.commands[-1])
 
     @property
     def runs_anywhere(self) -> bool:
@@ -253,6 +259,22 @@ class Batch(Struct, eq=False):
 
     For a follower's reads, it is the leader's time, at which they are to run.
     """
+    checked: list[Call] | None = None
+    """In a batch of EXECs whose watches the leader has checked: what runs in place of ``calls`` (watched_execs)."""
+    moves_time: bool = False
+    """Whether it is to be proposed even without calls, for its timestamp."""
+
+    def append(self, call: Call, payload: bytes) -> None:
+        """Add a call, and the RESP of its writes. Hot path."""
+        if payload:
+            if call.db != self.db:
+                self.select(call.db)
+            session = call.session
+            if session.kind is REMOTE and (sent_as := session.sent_as_of(call)) is not None:
+                self.place(sent_as, self.payload_bytes, len(payload))
+            self.payload.append(payload)
+            self.payload_bytes += len(payload)
+        self.calls.append(call)
 
     def select(self, db: int) -> None:
         """Switch the payload to another database. It is replayed without sessions, so it has to name the database."""

@@ -6,6 +6,7 @@ Leaves to the caller: admission and the order of a session's commands (dispatch/
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from time import perf_counter_ns
 
 from kvservice.dispatch.batch import Call
@@ -16,6 +17,7 @@ from kvservice.dispatch.router import Router
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
+from replication.wiring import unconnected
 
 
 class Dispatcher:
@@ -36,6 +38,8 @@ class Dispatcher:
         self._local_reads = local_reads
         self.read = (local_reads or router).read
         """Takes a call of reads that the node may not run at once; returns False if the session must be held."""
+        self.on_watch_used: Callable[[Session, CommandSpec, bytes], None] = unconnected()
+        """Is told of each dispatched command about a watch on the leader, with the name of that watch."""
 
     def dispatch(
         self,
@@ -57,7 +61,9 @@ class Dispatcher:
         session.last_command = specs[-1].name
         has_one_spec = len(specs) == 1 and (is_alone or not specs[0].may_be_long(commands[0]))
         call = Call(session, session.db, specs, commands, arrived_ns, specs[0] if has_one_spec else None)
-        if payload:
+        if specs[-1].group == "transactions" and call.uses_leader_watch:
+            self._dispatch_to_watch(call, payload)
+        elif payload:
             self._router.enqueue(call, payload)
         elif (call.spec is None and call.has_scripts) or (call.spec is not None and call.spec.is_script):
             self._router.enqueue_scripts(call)
@@ -74,6 +80,23 @@ class Dispatcher:
             assert is_taken, "reads were dispatched that must wait for the session's pending calls"
         else:
             self._immediate_reads.run(call)
+
+    def _dispatch_to_watch(self, call: Call, payload: bytes) -> None:
+        """Run the only call of a session on the leader, which has its watch. Hot path."""
+        router, session, spec = self._router, call.session, call.specs[-1]
+        assert not session.pending, "a command about a watch could overtake earlier calls"
+        if spec.is_script:
+            router.enqueue_scripts(call)
+        elif router.is_forwarding:
+            router.ask_leader(call)
+        elif spec.is_write:
+            router.enqueue_watched(call, payload)
+        elif self._read_modes.skips_round_on_leader(session) or (spec.inside is None and router.has_applied_commits):
+            # WATCH tells the client nothing, so it needs no proof of leadership: only the leader can commit its EXEC.
+            self._immediate_reads.run(call)
+        else:
+            router.read(call)
+        self.on_watch_used(session, spec, call.commands[-1][1])
 
     def propose(self, session: Session, commands: list[Args]) -> None:
         """Add writes of the node itself to the open batch without admission, ahead of all that is submitted later.

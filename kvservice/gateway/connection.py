@@ -393,6 +393,7 @@ class Connection(BufferedSession, asyncio.Protocol):
             or (self._connections.may_lose_slots and self.routing is Routing.RELAYED)
             or not self.takes_fast_path_but_for_permissions
             or self.no_touch
+            or (self.watch and self._config.read_mode == "stale")
             # Only a write on the general path ends the doubt, and lets WAIT count replicas again.
             or self.is_in_doubt
             or self.reply_mode != "on"

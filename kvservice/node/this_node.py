@@ -44,7 +44,6 @@ from kvservice.settings.config import Config
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
-from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.wal import WalStats
 from replication.feature_level import NEWEST_LEVEL
 from replication.wiring import unconnected
@@ -163,12 +162,12 @@ class ThisNode:
 
     def describe(self, session: Session, running: Args = ()) -> str:
         """Return a session's line of CLIENT LIST; ``running`` is the command that it waits for."""
-        is_watch_broken = self.machine.context.tables.of(WatchTable).is_broken(session.watch, self.machine.databases)
+        is_watch_broken = self.machine.watches_with(session.watch).is_broken(session.watch, self.machine.databases)
         return describe(session, monotonic(), self.table, running, is_watch_broken)
 
     def _describe_denied(self, session: Session, running: Args = ()) -> str:
         """Return a session's line of ACL LOG, which each command of a pipeline may need."""
-        is_watch_broken = self.machine.context.tables.of(WatchTable).has_noted_change(session.watch)
+        is_watch_broken = self.machine.watches_with(session.watch).has_noted_change(session.watch)
         return describe(session, monotonic(), self.table, running, is_watch_broken)
 
     def weakest_settings(self) -> tuple[str, int]:

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kvservice.commands.internal.request_ids import has_age
-from kvservice.commands.internal.transactions import WATCH
+from kvservice.commands.internal.transactions import FIRST_WATCHES, ON_LEADER, with_watch
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.earlier_writes import EarlierWrites
 from kvservice.dispatch.clients.watch import ClientWatches
@@ -250,7 +250,7 @@ class Relay:
     def routed(self, spec: CommandSpec, args: Args) -> Routed:
         """Return an admitted command with its slot. An EXEC without keys has that of its watch."""
         slot = slot_of_command(spec, args)
-        if args[0] == WATCH:
+        if args[0] in FIRST_WATCHES:
             self._watch_slots[args[1]] = slot
         elif slot == NO_SLOT:
             slot = self._watch_slots.get(watch_of(args), NO_SLOT)
@@ -276,13 +276,13 @@ class Relay:
         request = self._request_of(sender, commands)
         link = self._links.to(shard)
         for args in request.commands:
-            if args[0] == WATCH:
+            if args[0] in FIRST_WATCHES:
                 # An earlier attempt may have gone elsewhere.
                 self._forget_link(args[1], unless=link)
                 if link is not None:
                     self._watch_links[args[1]] = link
         if shard == self.map.number:
-            if may_use_lease(sender.session):
+            if may_use_lease(sender.session) and request.is_stale == self._read_modes.is_stale_by_default:
                 request.is_stale = None
             self._relayed.run(request, answered, partial(_note_session, sender))
             return
@@ -294,7 +294,10 @@ class Relay:
             answered([ErrorReply(Overloaded())] * len(commands))
             return
         report = self.map.report_of(shard)
-        if (report is None or report.level < LEVEL_8) and any(map(has_age, request.commands)):
+        is_older = report is None or report.level < LEVEL_8
+        if is_older:
+            request.commands = [*map(_as_released, request.commands)]
+        if is_older and any(map(has_age, request.commands)):
             # That shard might take a retry for a new request.
             error = ShardUnreachable(f"shard {shard} has not reported yet") if report is None else RequestIdExpired()
             answered([ErrorReply(error)] * len(commands))
@@ -319,8 +322,9 @@ class Relay:
             session.user if session.forbids is not None or sender.blocks else b"",
             session.address,
             session.protocol,
-            # The read mode is that of the client's node, whatever the owner's is.
-            self._read_modes.is_stale(session),
+            # The read mode is that of the client's node, whatever the owner's is. Admission has ended the watch of an
+            # EXEC already, but the reads before it are still within that.
+            self._read_modes.is_stale(session) and not any(watch_of(each.args) for each in commands),
             session.no_touch,
             session.skips_slow_log,
             session.due_s - self.timers.now(),
@@ -370,8 +374,8 @@ class Relay:
         table = self._machine.tables.of(WatchTable)
         for each in commands:
             if (name := watch_of(each.args)) and name != session.watch:
-                self._forget_elsewhere(name)
-                if name in table:
+                is_elsewhere = self._forget_elsewhere(name)
+                if name in table or (name.endswith(ON_LEADER) and not is_elsewhere):
                     self._watches.forget(name)
 
     def _forget_elsewhere(self, name: bytes) -> bool:
@@ -389,7 +393,13 @@ class Relay:
 def _is_repeatable(command: Routed) -> bool:
     """Return whether a command changes nothing that outlasts its link."""
     spec = command.spec
-    return command.args[0] == WATCH or (spec.is_data and not spec.is_write and not spec.is_script)
+    return command.args[0] in FIRST_WATCHES or (spec.is_data and not spec.is_write and not spec.is_script)
+
+
+def _as_released(args: list[bytes]) -> list[bytes]:
+    """Return a command as a shard below level 8 knows it. Any name will do for a watch, because that is translated."""
+    name = watch_of(args)
+    return [with_watch(args, name.removesuffix(ON_LEADER))[0], *args[1:]] if name else args
 
 
 def _is_without_leader(reply: Reply) -> bool:

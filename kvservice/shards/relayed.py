@@ -1,9 +1,9 @@
 """The owner's side of the relay: runs the requests that other shards' nodes, or this node itself, have routed here.
 
 Each request gets a session of its own, which is forwarded, blocked and failed over like that of any local client. Only
-a WATCH outlives its request. The replicated state needs a name of this node for it, so the names of a link's watches
-are translated. A name that is unknown here, because the link has changed or the slot has moved, becomes one that no
-watch has, and EXEC then returns null.
+a WATCH outlives its request. It needs a name of this node, of the kind that this shard has, so the names of a link's
+watches are translated. A name that is unknown here, because the link has changed or the slot has moved, becomes one
+that no watch has, and EXEC then returns null.
 
 What a blocking command has popped is offered first, and sent only when the caller has accepted. If the link ends before
 that, no client can have got it, so it is put back. The offer is in the log, so that it is also put back if
@@ -21,7 +21,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvservice.commands.internal.transactions import EXEC, WATCH, WATCH_MORE
+from kvservice.commands.internal.transactions import EXEC, FIRST_WATCHES, WATCHES, with_watch
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.connections import Connections
@@ -65,7 +65,7 @@ TOO_LONG: Final = ErrorReply(
 
 def watch_of(args: Args) -> bytes:
     """Return the name of the watch that an admitted WATCH or EXEC refers to; empty for any other command."""
-    return args[1] if args[0] in (WATCH, WATCH_MORE) or args[0].startswith(EXEC.writing) else b""
+    return args[1] if args[0] in WATCHES or args[0].startswith(EXEC.writing) else b""
 
 
 class RelayedSession(CollectingSession[OnReplies]):
@@ -249,10 +249,10 @@ class Relayed:
         taken: dict[int, bytes] = {}
         for at, args in enumerate(request.commands):
             if watch_of(args):
-                is_exec = args[0] not in (WATCH, WATCH_MORE)
-                name, args[1] = args[1], self._watch_name(caller, args)
-                if is_exec and caller.watches.pop(name, b""):
-                    taken[at] = args[1]
+                name = self._watch_name(caller, args)
+                request.commands[at] = with_watch(args, name)
+                if args[0] not in WATCHES and caller.watches.pop(args[1], b""):
+                    taken[at] = name
         answered = partial(self._answer_or_offer, link, request, taken)
 
         def begun(session: RelayedSession) -> None:
@@ -271,8 +271,8 @@ class Relayed:
 
     def _watch_name(self, caller: _Caller, args: Args) -> bytes:
         """Return this node's name for the watch of a WATCH or EXEC. Only a client's first WATCH begins one."""
-        name = caller.watches.get(args[1]) or self._ids.new_name()
-        if args[0] == WATCH:
+        name = caller.watches.get(args[1]) or self._watches.new_name()
+        if args[0] in FIRST_WATCHES:
             caller.watches[args[1]] = name
         return name
 

@@ -20,6 +20,9 @@ from kvservice.simulation.ledger import Cell, Ledger, OpenOperation
 
 WATCHING_SHARE: Final = 0.5
 """The share of transactions that use WATCH."""
+SCRIPTED_SHARE: Final = 0.3
+"""The share of those that end with a script, so that their watch is checked on a draft."""
+IDLE_SCRIPT: Final = [b"EVAL", b"return 1", b"0"]
 
 
 class Transactor(Client):
@@ -33,6 +36,8 @@ class Transactor(Client):
     """The values that the last guarded transaction was based on."""
     _written: OpenOperation | None = None
     """The history operation of that transaction."""
+    _has_script = False
+    """Whether it ends with IDLE_SCRIPT."""
 
     def _plan(self) -> Plan:
         """Choose what to send next: a transaction, or the WATCH and reads that guard the next one."""
@@ -50,7 +55,9 @@ class Transactor(Client):
             # Reads come first, in the order in which `_take` assembles the results.
             asked = self._written = self._ledger.ask(cell, self.name, _reads(cell) + writes)
             self._before = seen
-            return [(None, [b"MULTI"]), *((None, write) for write in writes), (asked, [b"EXEC"])]
+            self._has_script = self._random.random() < SCRIPTED_SHARE
+            inside = [*writes, IDLE_SCRIPT] if self._has_script else writes
+            return [(None, [b"MULTI"]), *((None, command) for command in inside), (asked, [b"EXEC"])]
         if self._random.random() < WATCHING_SHARE:
             self._watched, self._seen = self._ledger.choose(), []
             return [(None, [b"WATCH", *self._watched.keys]), *((None, read) for read in _reads(self._watched))]
@@ -72,6 +79,8 @@ class Transactor(Client):
             self._ledger.not_applied(asked)
             return True
         if isinstance(reply, list) and not asked.is_last:
+            if asked is self._written and self._has_script:
+                reply = reply[:-1]
             commands = asked.commands[-len(reply) :]
             answers = [answer_of(command, part) for command, part in zip(commands, reply, strict=True)]
             self._ledger.answered(asked, [*self._before, *answers] if asked is self._written else answers)

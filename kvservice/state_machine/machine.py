@@ -76,6 +76,8 @@ class Machine:
         self.imports = self.tables.of(ImportTable)
         self.imports.on_change = self._follow_import
         self._watches = self.tables.of(WatchTable)
+        self.leader_watches = self.context.leader_watches
+        self.leader_watches.on_use = self._join_savers
         self._versions = self.tables.of(VersionTable)
         self.notifications = Notifications(self.context)
         self._watches.on_use = self._versions.on_use = self.notifications.table.on_use = self._join_savers
@@ -188,6 +190,8 @@ class Machine:
         watchers = ([self._watches] if self._watches.is_needed or notifications is not None else []) + self._followers
         if self._versions.is_needed:
             watchers.append(self._versions)
+        if self.leader_watches.is_needed:
+            watchers.append(self.leader_watches)
         watches = None if not watchers else watchers[0] if len(watchers) == 1 else Watchers(*watchers)
         savers = [each for each in (self._snapshot, self._digesting, watches, *self._readers) if each is not None]
         self._saver = Savers(*savers) if len(savers) > 1 else savers[0] if savers else None
@@ -218,6 +222,10 @@ class Machine:
         """Call what ``between_entries`` has postponed during the entry that has just ended."""
         while self._after_entry:
             self._after_entry.pop(0)()
+
+    def watches_with(self, name: bytes) -> WatchTable:
+        """Return the table that has a watch, if this node has it at all."""
+        return self._watches if name in self._watches else self.leader_watches
 
     def follow(self, watcher: KeyWatches[Database], *, is_on: bool) -> None:
         """Add or remove a node-local listener for key changes."""
@@ -288,6 +296,7 @@ class Machine:
         self.request_ids.take(fresh.request_ids)
         self._go_on_from(fresh.tables, fresh.index, fresh.term, fresh.clock.stamp_ms, fresh.digests.state())
         self.configuration = fresh.configuration
+        self.leader_watches.forget_others(b"", b"")
         self.on_replaced()
 
     def is_equal(self, other: Machine) -> bool:
@@ -549,7 +558,9 @@ class Machine:
 
     def new_context(self) -> Context:
         """Return a second context on this machine's clock and databases, for drafts (state_machine/draft)."""
-        return Context(self.clock, self.databases, self._random_source_for)
+        context = Context(self.clock, self.databases, self._random_source_for)
+        context.leader_watches = self.leader_watches
+        return context
 
     def replay(self, payload: bytes, db: int = 0) -> int:
         """Apply the commands of an entry that this process did not propose; return the database selected last.

@@ -66,7 +66,7 @@ def reads_behind_an_entry_that_was_proposed_before() -> Iterator[None]:
 @contextmanager
 def revives_a_forgotten_watch() -> Iterator[None]:
     """A second WATCH creates the watch anew that the leader has forgotten."""
-    with edited(ClientWatches, "command", "WATCH_MORE if is_more else WATCH", "WATCH"):
+    with edited(ClientWatches, "command", "is_first=is_first", "is_first=True"):
         yield
 
 

@@ -122,6 +122,8 @@ FORGETFUL: Final = Conditions(
 )
 
 TRANSACTIONS: Final = Conditions(3, ("transfer", "kill", "partition"), 400_000, 100_000, transactors=4)
+CONTENDED: Final = TRANSACTIONS._replace(pause_us=20_000, transactors=8, first_level=NEWEST_LEVEL)
+"""Optimistic transactions that meet in one entry."""
 SCRIPTS: Final = TRANSACTIONS._replace(transactors=0, scripters=4)
 QUEUES: Final = Conditions(3, ("transfer",), 700_000, 200_000, takers=4, fault_seconds=12)
 MESSAGES: Final = Conditions(3, ("transfer", "partition"), 700_000, 100_000, publishers=3)
@@ -174,6 +176,7 @@ class Expected(NamedTuple):
 
 REPEATED: Final = ("linearizability", "AssertionError: a call is sent again")
 """The product's own assertion may notice a repeated write before a client does."""
+MISSED_CHANGE: Final = ("linearizability", "watched keys are unchanged")
 
 EXPECTED: Final = {
     "acknowledges before durable": Expected("durable acknowledgment"),
@@ -250,6 +253,10 @@ EXPECTED: Final = {
     "repeats writes of unknown outcome": Expected(REPEATED, CUT_OFF._replace(nodes=5, fault_mean_us=400_000), seed=40),
     "applies a transaction in part": Expected(("equal states", "linearizability"), TRANSACTIONS),
     "forgets watches at a failover": Expected("linearizability", TRANSACTIONS),
+    "checks watches before the log is applied": Expected(MISSED_CHANGE, CONTENDED),
+    "checks the watches of one entry apart": Expected(MISSED_CHANGE, CONTENDED),
+    "checks watches apart from the draft": Expected(MISSED_CHANGE, CONTENDED),
+    "retries an exec without its watch": Expected(MISSED_CHANGE, CONTENDED._replace(faults=("partition", "pause"))),
     "gives scripts a clock of their own": Expected("time of scripts", SCRIPTS),
     "runs transactions whose keys changed": Expected("linearizability", TRANSACTIONS),
     "shows the writes of a paused script": Expected("linearizability", SCRIPTS._replace(readers=4, pause_us=20_000)),

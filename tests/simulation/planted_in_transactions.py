@@ -11,12 +11,16 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.scripts.runs import ScriptRuns
+from kvservice.dispatch.watched_execs import WatchedExecs
 from kvservice.keyspace.database import Database
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables.watched_keys import WatchTable
+from kvservice.state_machine.tables.watched_keys import Watch, WatchTable
 from replication.node import Node
+from tests.simulation.planted_between_paths import edited
 
 Planted = Iterator[None]
 
@@ -37,20 +41,42 @@ def applies_a_transaction_in_part() -> Planted:
 
 @contextmanager
 def forgets_watches_at_a_failover() -> Planted:
-    """Who watches what is known for one term; an EXEC in the next one believes that nothing has changed."""
-    begin_entry = Machine.begin_entry
-    end = WatchTable.end
-
-    def begin_anew(machine: Machine, index: int, term: int, stamp_ms: int, payload: bytes) -> None:
-        if term != machine.term:
-            watches = machine.tables.of(WatchTable)
-            watches.forget_others(b"", b"")
-        begin_entry(machine, index, term, stamp_ms, payload)
+    """A leader that does not know a watch believes that nothing has changed."""
+    is_intact = WatchTable.is_intact
 
     def believe(watches: WatchTable, name: bytes, databases: Sequence[Database]) -> bool:
-        return name not in watches._watches or end(watches, name, databases)
+        watches._watches.setdefault(name, Watch())
+        return is_intact(watches, name, databases)
 
-    with patch.object(Machine, "begin_entry", begin_anew), patch.object(WatchTable, "end", believe):
+    with patch.object(WatchTable, "is_intact", believe), patch.object(WatchTable, "may_be_intact", lambda *_: True):
+        yield
+
+
+@contextmanager
+def checks_watches_before_the_log_is_applied() -> Planted:
+    """The leader does not wait for the entries that it has proposed, which may change a watched key."""
+    with edited(Router, "_check_execs", "if machine.finished_index != node.last_index:", "if machine.is_paused:"):
+        yield
+
+
+@contextmanager
+def checks_the_watches_of_one_entry_apart() -> Planted:
+    """An EXEC passes although one before it in the same entry changes a watched key."""
+    with patch.object(WatchedExecs, "_note_changes", lambda *_: True):
+        yield
+
+
+@contextmanager
+def retries_an_exec_without_its_watch() -> Planted:
+    """An EXEC that has passed the check keeps that result, even if its entry is lost."""
+    with edited(WatchedExecs, "fill", "batch.append(call, payload)", "batch.append(checked(call), payload)"):
+        yield
+
+
+@contextmanager
+def checks_watches_apart_from_the_draft() -> Planted:
+    """An EXEC with a script passes although a script before it in the same entry changes a watched key."""
+    with edited(ScriptRuns, "_checked", "self._draft.journal.has_changed", "lambda *_: False"):
         yield
 
 
@@ -69,11 +95,8 @@ def gives_scripts_a_clock_of_their_own() -> Planted:
 @contextmanager
 def runs_transactions_whose_keys_changed() -> Planted:
     """EXEC does not look at what its caller watches."""
-    end = WatchTable.end
-
-    def believe(watches: WatchTable, name: bytes, databases: Sequence[Database]) -> bool:
-        end(watches, name, databases)
-        return True
-
-    with patch.object(WatchTable, "end", believe):
+    with (
+        patch.object(WatchTable, "is_intact", lambda watches, name, _databases: name in watches),
+        patch.object(WatchTable, "may_be_intact", WatchTable.__contains__),
+    ):
         yield

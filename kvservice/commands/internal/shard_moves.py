@@ -86,6 +86,7 @@ def _give(commands: CommandTable, context: Context, args: Args) -> Reply:
 def _end_uses(commands: CommandTable, context: Context, slots: frozenset[int]) -> None:
     """End what waits for a change of the keys of some slots, whether the keys exist or not."""
     context.tables.of(WatchTable).break_slots(slots)
+    context.leader_watches.break_slots(slots)
     context.tables.of(VersionTable).forget_slots(slots)
     waits = context.tables.of(BlockedClientTable)
     for wait in waits.all():

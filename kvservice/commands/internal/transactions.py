@@ -2,11 +2,16 @@
 
 In the log: REDAN.EXEC <name of a watch or empty> <n> <n arguments> <n> <n arguments> …, one RESP array. The name is
 REDAN.EXEC.GROWING if a command inside may need memory. Two variants never enter the log: REDAN.EXEC.READING, if no
-command writes and no key is watched; and REDAN.EXEC.SCRIPTED, if a command runs Lua, whose writes are logged instead.
+command writes and no replicated watch ends; and REDAN.EXEC.SCRIPTED, if a command runs Lua, whose writes are logged
+instead.
 
-REDAN.WATCH <name> <key> … starts a watch or adds keys to it; REDAN.WATCH.MORE adds keys only to an existing watch.
-REDAN.UNWATCH <name> … ends watches. REDAN.UNWATCH.ALL <prefix> <prefix> ends the watches whose names start with the
-first prefix and not with the second.
+From level 8 on, the leader alone has a watch, whose name then ends with ``ON_LEADER``. These reads keep it:
+REDAN.LEADER.WATCH <name> <key> … starts a watch; REDAN.LEADER.WATCH.MORE adds keys only to an existing one; and
+REDAN.LEADER.UNWATCH <name> … ends watches. The leader checks such a watch and takes its name out of an EXEC that writes
+(dispatch/watched_execs). With the name, that EXEC would abort, because the replicated table does not have it.
+
+Below level 8, watches are replicated, by the writes REDAN.WATCH, REDAN.WATCH.MORE and REDAN.UNWATCH. REDAN.UNWATCH.ALL
+<prefix> <prefix> ends the watches whose names start with the first prefix and not with the second.
 
 Guarantees: the commands run in order, with one timestamp, and no other client's command runs between them. A command
 that fails puts its error into the reply, and the rest still run. If a watched key was changed, none runs and the reply
@@ -17,10 +22,10 @@ Reference: the Redis command pages of MULTI, EXEC and WATCH.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final, overload
 
-from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.declare import CommandGroup, Fields
 from kvservice.commands.base.nested import Several, Variants, commands_from, transaction_fields
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
@@ -28,12 +33,20 @@ from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, n
 from kvservice.state_machine.behaviour_levels import UNWATCH_TAKES_DUPLICATES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.watched_keys import WatchTable
+from replication.feature_level import LEVEL_8
 
 EXEC: Final = Variants(b"REDAN.EXEC")
 WATCH: Final = b"REDAN.WATCH"
 WATCH_MORE: Final = b"REDAN.WATCH.MORE"
 UNWATCH: Final = b"REDAN.UNWATCH"
 UNWATCH_ALL: Final = b"REDAN.UNWATCH.ALL"
+LEADER_WATCH: Final = b"REDAN.LEADER.WATCH"
+LEADER_WATCH_MORE: Final = b"REDAN.LEADER.WATCH.MORE"
+LEADER_UNWATCH: Final = b"REDAN.LEADER.UNWATCH"
+ON_LEADER: Final = b"L"
+"""The end of the name of a watch that is not replicated. All other names end with a digit."""
+FIRST_WATCHES: Final = (WATCH, LEADER_WATCH)
+WATCHES: Final = (*FIRST_WATCHES, WATCH_MORE, LEADER_WATCH_MORE)
 COMMANDS_AT: Final = 2
 """Position of the first command's length."""
 
@@ -82,23 +95,63 @@ def commands_in(args: Args) -> list[Args]:
     return commands_from(args, COMMANDS_AT)
 
 
+def uses_leader_watch(spec: CommandSpec, args: Args) -> bool:
+    """Return whether an admitted command is about a watch that only the leader has."""
+    return spec.group == "transactions" and spec.is_data and args[1].endswith(ON_LEADER)
+
+
+def watch_command(name: bytes, *, is_first: bool) -> bytes:
+    """Return the internal command that adds keys to the watch with a name."""
+    if name.endswith(ON_LEADER):
+        return LEADER_WATCH if is_first else LEADER_WATCH_MORE
+    return WATCH if is_first else WATCH_MORE
+
+
+def with_watch(args: Args, name: bytes) -> list[bytes]:
+    """Return a WATCH or EXEC for a watch with another name, which may be of the other kind."""
+    command = args[0]
+    if command in WATCHES:
+        command = watch_command(name, is_first=command in FIRST_WATCHES)
+    elif command == EXEC.reading and not name.endswith(ON_LEADER):
+        command = EXEC.writing
+    return [command, name, *args[2:]]
+
+
+def without_watch(args: Args) -> Whole:
+    """Return an EXEC that runs whatever has changed."""
+    return Whole(args[0], b"", commands_in(args))
+
+
+def _run_if_unchanged(context: Context, args: Args, call_all: Callable[[list[Args]], Reply]) -> Reply:
+    name = args[1]
+    if not name:
+        return call_all(commands_in(args))
+    if args[0] != EXEC.reading:
+        is_intact = context.tables.of(WatchTable).end(name, context.databases)
+        return call_all(commands_in(args)) if is_intact else NULL_ARRAY
+    watches = context.leader_watches
+    reply = call_all(commands_in(args)) if watches.is_intact(name, context.databases) else NULL_ARRAY
+    # Not earlier, because a read that has to wait for an entry starts over.
+    watches.forget([name])
+    return reply
+
+
 def run(context: Context, args: Args) -> Reply:
     """Run the commands inside, unless a watched key was changed."""
-    if args[1] and not context.tables.of(WatchTable).end(args[1], context.databases):
-        return NULL_ARRAY
-    return context.call_all(commands_in(args))
+    return _run_if_unchanged(context, args, context.call_all)
 
 
 def start(context: Context, args: Args) -> Reply:
     """Like ``run``, but long reads only copy their collections."""
-    if args[1] and not context.tables.of(WatchTable).end(args[1], context.databases):
-        return NULL_ARRAY
-    return context.start_all(commands_in(args))
+    return _run_if_unchanged(context, args, context.start_all)
 
 
 def run_scripted(context: Context, args: Args) -> Several:
     """Return the commands to run one by one, because one of them runs Lua."""
     replies: list[Reply] = []
+    if args[1].endswith(ON_LEADER):
+        # It has failed the check, or else the caller would have taken the name out.
+        return Several([], replies, NULL_ARRAY, [])
     writes: list[Args] = [[UNWATCH, args[1]]] if args[1] else []
     if args[1] and not context.tables.of(WatchTable).end(args[1], context.databases):
         return Several([], replies, NULL_ARRAY, writes)
@@ -139,12 +192,41 @@ def unwatch_all(context: Context, args: Args) -> Reply:
     return OK
 
 
-name_for: Final = EXEC.name_for
+_ON_LEADER: Final[Fields] = {"group": "transactions", "level": LEVEL_8, "quick": True}
+
+
+@command.internal(
+    LEADER_WATCH, -3, "readonly", counts_as=b"WATCH", positions=KeySpec(2, -1), shown_as=_as_watch, **_ON_LEADER
+)
+def leader_watch(context: Context, args: Args) -> Reply:
+    """Watch keys of the database on this node."""
+    context.leader_watches.watch(args[1], context.db, args[2:])
+    return OK
+
+
+@command.internal(
+    LEADER_WATCH_MORE, -3, "readonly", counts_as=b"WATCH", positions=KeySpec(2, -1), shown_as=_as_watch, **_ON_LEADER
+)
+def leader_watch_more(context: Context, args: Args) -> Reply:
+    """Add keys to a watch, unless it began on an earlier leader."""
+    return leader_watch(context, args) if args[1] in context.leader_watches else OK
+
+
+@command.internal(LEADER_UNWATCH, -2, "readonly", **_ON_LEADER)
+def leader_unwatch(context: Context, args: Args) -> Reply:
+    """End watches on this node."""
+    context.leader_watches.forget(dict.fromkeys(args[1:]))
+    return OK
+
+
+def name_for(specs: Iterable[CommandSpec], watch: bytes = b"") -> bytes:
+    """Return the name of the REDAN.EXEC for some commands and a watch."""
+    return EXEC.name_for(specs, is_watching=bool(watch) and not watch.endswith(ON_LEADER))
 
 
 def composed(watch: bytes, specs: Iterable[CommandSpec], commands: list[Args]) -> Whole:
     """Return the REDAN.EXEC that runs ``commands``, whose specs are ``specs``. Hot path."""
-    return Whole(name_for(set(specs), is_watching=bool(watch)), watch, commands)
+    return Whole(name_for(set(specs), watch), watch, commands)
 
 
 def encoded(args: Whole, raw: bytes) -> bytes:

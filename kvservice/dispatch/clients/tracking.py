@@ -24,6 +24,7 @@ from itertools import islice
 from sys import maxsize
 from typing import Final
 
+from kvservice.commands.internal.transactions import WATCHES
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.holds import Holds
@@ -167,7 +168,7 @@ class Tracking:
         table = self._machine.table
         inside = [(spec, args)] if spec.inside is None else [(table.spec_for(each), each) for each in spec.inside(args)]
         for its_spec, command in inside:
-            if its_spec.needs_leader and not its_spec.is_script and not its_spec.is_write:
+            if its_spec.needs_leader and not (its_spec.is_script or its_spec.is_write or command[0] in WATCHES):
                 for key in its_spec.keys_of(command):
                     self._add_reader(bytes(key), session)
         if len(self._readers) > self._keys_max + self._overdraft:

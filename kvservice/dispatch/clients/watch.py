@@ -1,11 +1,15 @@
 """The connection's side of Redis WATCH: names each session's set of watched keys, and removes the sets that are unused.
 
-The watched keys are replicated state (state_machine/tables/watched_keys). A set that no EXEC consumes is removed by an
-entry of its own, in the background. Names are never reused, so it does not matter when that happens. The sets that a
-node leaves behind are removed at its next start, or by the leader if the node stays away.
+From level 8 on, a set is in the memory of the leader, and ends with its term. Below that level, a set is replicated
+state, and takes an entry to begin or to remove. A set keeps its kind when the level rises; its name shows which it is
+(commands/internal/transactions).
+
+A set that no EXEC consumes is removed in the background. Names are never reused, so it does not matter when that
+happens. The sets that a node leaves behind are removed after its next start, or by the leader if the node stays away.
 
 Guarantees: a removal that fails is retried. No command is sent while no key is watched.
 Leaves to the caller: calling ``tidy`` about ten times a second.
+Reference: docs/internals/features.md, "Watches".
 """
 
 from __future__ import annotations
@@ -13,20 +17,47 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.commands.internal.transactions import UNWATCH, UNWATCH_ALL, WATCH, WATCH_MORE
+from kvservice.commands.internal.transactions import LEADER_UNWATCH, ON_LEADER, UNWATCH, UNWATCH_ALL, watch_command
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args
+from kvservice.protocol.session import REMOTE, Session
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.watched_keys import SEPARATOR, WatchTable
+from replication.feature_level import LEVEL_8
 from replication.wiring import unconnected
 
 TIDY_SECONDS: Final = 1.0
 AWAY_SECONDS: Final = 10.0
 """The leader removes the watches of a member that has been unreachable for this long. Their EXEC then returns null."""
+
+
+class _Removals:
+    """The names of the sets of one kind that are still to be removed. One command for them is in flight at a time."""
+
+    def __init__(self, internal: InternalClient, command: bytes) -> None:
+        self._internal = internal
+        self._command = command
+        self._is_in_flight = False
+        self.names: list[bytes] = []
+
+    def send(self) -> None:
+        if self._is_in_flight or not self.names:
+            return
+        self._is_in_flight = True
+        names, self.names = self.names, []
+
+        def answered(replies: list[Reply]) -> None:
+            self._is_in_flight = False
+            if replies == [OK]:
+                self.send()
+            else:
+                # ``tidy`` tries again.
+                self.names += names
+
+        self._internal.ask(0, [[self._command, *names]], answered)
 
 
 class ClientWatches:
@@ -47,24 +78,41 @@ class ClientWatches:
         self._timers = timers
         self._internal = internal
         self._this_node = this_node
-        self._table = machine.context.tables.of(WatchTable)
+        self._replicated = machine.context.tables.of(WatchTable)
+        self._here = machine.leader_watches
         self.forget_elsewhere: Callable[[bytes], bool] = unconnected(lambda _watch: False)
         """Removes a set that another shard has, and returns whether it was one (shards/relay)."""
-        self._unneeded: list[bytes] = []
-        """Names of the sets that are still to be removed."""
-        self._is_in_flight = False
+        self._in_log = _Removals(internal, UNWATCH)
+        self._on_leader = _Removals(internal, LEADER_UNWATCH)
+        self._in_use: dict[Session, tuple[bytes, bool]] = {}
+        """The set on the leader that a session's last such command has named, and whether that was its EXEC."""
+        self._led_term = 0
+        """The term in which this node leads, or 0."""
         self._tidied_s = 0.0
         self._missed_since_s: dict[bytes, float] = {}
         """For each unreachable node that has watches, when that was first noticed."""
+        status.on_leader_change.append(self._leader_changed)
+
+    def _leader_changed(self) -> None:
+        node = self._status.node
+        led_term = node.term if node.is_leader else 0
+        if led_term != self._led_term:
+            # A set may have been extended on another leader.
+            self._led_term = led_term
+            self._here.forget_others(b"", b"")
+
+    def new_name(self) -> bytes:
+        """Return the name of a new set."""
+        return self._ids.new_name() + ON_LEADER if self._machine.level >= LEVEL_8 else self._ids.new_name()
 
     def command(self, session: Session, keys: Args) -> Args:
         """Return the internal command that adds keys to a session's set."""
-        is_more = bool(session.watch)
-        if not session.watch:
-            session.watch = self._ids.new_name()
+        is_first = not session.watch
+        if is_first:
+            session.watch = self.new_name()
             session.keys_watched = 0
         session.keys_watched += len(keys)
-        return [WATCH_MORE if is_more else WATCH, session.watch, *keys]
+        return [watch_command(session.watch, is_first=is_first), session.watch, *keys]
 
     def take(self, session: Session) -> bytes:
         """Detach a session's set and return its name, for EXEC. The name is empty if no key is watched."""
@@ -78,40 +126,55 @@ class ClientWatches:
 
     def forget(self, watch: bytes) -> None:
         """Remove a set that no EXEC will consume. An empty name is ignored."""
-        if watch and not self.forget_elsewhere(watch):
-            self._unneeded.append(watch)
-            self._forget()
-
-    def _forget(self) -> None:
-        if self._is_in_flight or not self._unneeded:
+        if not watch or self.forget_elsewhere(watch):
             return
-        self._is_in_flight = True
-        names, self._unneeded = self._unneeded, []
+        if watch.endswith(ON_LEADER):
+            self._forget_on_leader(watch)
+            self._on_leader.send()
+        else:
+            self._in_log.names.append(watch)
+            self._in_log.send()
 
-        def answered(replies: list[Reply]) -> None:
-            self._is_in_flight = False
-            if replies == [OK]:
-                self._forget()
-            else:
-                # ``tidy`` tries again.
-                self._unneeded += names
+    def _forget_on_leader(self, watch: bytes) -> None:
+        if self._status.node.is_leader:
+            self._here.forget((watch,))
+        else:
+            self._on_leader.names.append(watch)
 
-        self._internal.ask(0, [[UNWATCH, *names]], answered)
+    def note_use(self, session: Session, spec: CommandSpec, watch: bytes) -> None:
+        """Note a dispatched command about a set on the leader. The session's earlier calls are answered. Hot path.
+
+        An EXEC that fails or runs scripts leaves its set behind, and so does a WATCH whose client goes meanwhile.
+        """
+        is_exec = spec.inside is not None
+        if session.kind is REMOTE or not (is_exec or (session.pending and spec.counts_as is not None)):
+            return
+        before = self._in_use.get(session)
+        if before is not None and before[1]:
+            self._forget_on_leader(before[0])
+        self._in_use[session] = watch, is_exec
 
     def tidy(self) -> None:
-        """Once a second, remove the unused sets of this node and, on the leader, those of unreachable nodes."""
+        """Remove the unused sets of this node and, on the leader, those of unreachable nodes."""
+        if self._status.refusal is not None:
+            return
+        for session in [each for each in self._in_use if not each.pending]:
+            watch, is_exec = self._in_use.pop(session)
+            if is_exec or session.is_closed:
+                self._forget_on_leader(watch)
+        self._on_leader.send()
         now_s = self._timers.now()
-        if now_s - self._tidied_s < TIDY_SECONDS or self._status.refusal is not None:
+        if now_s - self._tidied_s < TIDY_SECONDS:
             return
         self._tidied_s = now_s
         self.forget_unneeded()
-        if len(self._table) and self._status.node.is_leader:
-            self._forget_missing(self._table.nodes() - {self._ids.node}, now_s)
+        if (len(self._replicated) or len(self._here)) and self._status.node.is_leader:
+            self._forget_missing((self._replicated.nodes() | self._here.nodes()) - {self._ids.node}, now_s)
 
     def forget_unneeded(self) -> None:
-        """Remove this node's unused sets, including those from earlier runs of its process."""
-        self._forget()
-        if len(self._table) and self._table.has_others(self._ids.node, self._ids.incarnation):
+        """Remove this node's unused replicated sets, including those from earlier runs of its process."""
+        self._in_log.send()
+        if len(self._replicated) and self._replicated.has_others(self._ids.node, self._ids.incarnation):
             self._ask([UNWATCH_ALL, self._ids.node, self._ids.incarnation])
 
     def _forget_missing(self, nodes: set[bytes], now_s: float) -> None:
@@ -120,8 +183,9 @@ class ClientWatches:
             member.name.encode() + SEPARATOR for member in group.members() if group.sighting(member.name).is_active
         }
         missed = {node: self._missed_since_s.get(node, now_s) for node in nodes - alive}
-        for node, since_s in missed.items():
-            if now_s - since_s >= AWAY_SECONDS:
+        for node in sorted(node for node, since_s in missed.items() if now_s - since_s >= AWAY_SECONDS):
+            self._here.forget_others(node, b"")
+            if self._replicated.has_others(node, b""):
                 self._ask([UNWATCH_ALL, node, b""])
         self._missed_since_s = missed
 

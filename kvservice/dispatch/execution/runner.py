@@ -283,7 +283,7 @@ class Runner:
         assert not batch.has_run, "a batch is applied twice"
         self.applying = batch
         batch.has_run = True
-        calls = batch.calls
+        calls = batch.checked or batch.calls
         if batch.draft is not None:
             # Scripts have run and have their replies. Only their writes, which make up the entry, are applied.
             self.running = calls[0] if len(calls) == 1 else None

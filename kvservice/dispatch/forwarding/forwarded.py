@@ -403,7 +403,9 @@ class ForwardedStream:
         if is_refused or self.router.is_forwarding or not node.is_leader or node.term != request.term:
             self.refuse_from_now_on()
         self._term = request.term
-        self.origin = request.origin
+        if request.origin != self.origin:
+            self.origin = request.origin
+            self._machine.leader_watches.forget_earlier_runs(request.origin)
         if not isinstance(request, BatchRequest):
             self._run_calls(request)
         self._batches.received(request, is_refusing=self.is_refusing)

@@ -17,6 +17,7 @@ from kvservice.dispatch.batch import Call
 from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.pending_call import PendingCall, arrival
+from kvservice.dispatch.watched_execs import checked
 from kvservice.errors import LeadershipLost
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.origins import end_of_origin_header, places_of
@@ -115,8 +116,8 @@ class SentCalls:
                     earlier.replies = _unknown(earlier) if call.may_change_data else self._run(call)
                 answered.append((earlier_id, earlier))
             call = waiting.call
-            if isinstance(where, int) and _is_whole(waiting, payload[start : start + length]):
-                waiting.replies = self._run(call)
+            if isinstance(where, int) and (logged := _as_logged(waiting, payload[start : start + length])):
+                waiting.replies = self._run(logged)
                 done += length
             elif waiting.replies is not None:
                 pass  # The leader's replies arrived while the entry was paused, and the log may know less.
@@ -149,9 +150,14 @@ def _is_not_kept(reply: Reply) -> bool:
     return type(reply) is ErrorReply and isinstance(reply.cause, LeadershipLost)
 
 
-def _is_whole(waiting: PendingCall, payload: bytes) -> bool:
-    """Return whether an entry has all writes of a call."""
-    return payload == waiting.commands or decode_commands(payload) == [list(args) for args in waiting.call.writes()]
+def _as_logged(waiting: PendingCall, payload: bytes) -> Call | None:
+    """Return a call as an entry has it, or None unless that has all its writes."""
+    call = waiting.call
+    if payload == waiting.commands:
+        return call
+    if call.uses_leader_watch:
+        call = checked(call)
+    return call if decode_commands(payload) == [list(args) for args in call.writes()] else None
 
 
 def _unknown(waiting: PendingCall) -> list[Reply]:

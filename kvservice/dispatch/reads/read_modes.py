@@ -6,6 +6,7 @@
     a client's, and follows the node's mode            under this node's lease, if the mode has one
     any other                                          never
 
+No read is stale while its session has a watch, which does not cover the changes before it began.
 The last row has the requests for READ_MODE_LINEARIZABLE, the reads of the node itself, and those of other nodes and
 shards. They must not depend on clocks. A follower's batch may contain any of them, so no lease confirms one.
 
@@ -37,12 +38,17 @@ class ReadModes:
 
     def is_stale(self, session: Session) -> bool:
         """Return whether a session reads the applied state at the time of its last entry, however old. Hot path."""
-        return self.is_stale_by_default if session.is_stale is None else session.is_stale
+        return (self.is_stale_by_default if session.is_stale is None else session.is_stale) and not session.watch
 
     def skips_round(self, session: Session) -> bool:
         """Return whether a session may read the applied state now. Hot path."""
         node = self._status.node
         return node.reads_at_once or self.is_stale(session) or (node.has_leader_lease and may_use_lease(session))
+
+    def skips_round_on_leader(self, session: Session) -> bool:
+        """Return the same for a read that must not be stale."""
+        node = self._status.node
+        return node.reads_at_once or (node.has_leader_lease and may_use_lease(session))
 
     def skips_round_by_default(self) -> bool:
         """Return the same for every client that follows the node's mode, as those of the compiled front do."""

@@ -28,7 +28,7 @@ ENTRIES_MAX: Final = 32
 BYTES_MAX: Final = 256 * 1024
 """With more unapplied entries or payload, finding the keys would cost more than asking the leader."""
 WAITS_MAX: Final = 200
-"""Likewise for the keys that clients are blocked on, and for the blocked clients that the entries may wake."""
+"""Likewise for the lookups of awaited keys, and for the blocked clients that the entries may wake."""
 
 
 class UnappliedKeys:
@@ -70,7 +70,7 @@ class UnappliedKeys:
             if found is None:
                 return None
             keys.update(found)
-        return self._with_woken(keys)
+        return self.with_woken(keys)
 
     def _of_entry(self, entry: Entry) -> list[bytes] | None:
         if entry.kind != COMMANDS:
@@ -78,15 +78,16 @@ class UnappliedKeys:
         commands = entry.payload[end_of_origin_header(entry.payload) :]
         return self._machine.table.changed_keys(decode_commands(commands)) if commands else []
 
-    def _with_woken(self, keys: set[bytes]) -> set[bytes] | None:
+    def with_woken(self, keys: set[bytes]) -> set[bytes] | None:
         """Add the keys of the blocked commands that a change of ``keys`` may wake, directly or through others."""
         waits = self._machine.ready_keys.waits
+        databases = len(self._machine.databases)
         added = keys
         woken = 0
         while added and waits.key_count:
-            if waits.key_count > WAITS_MAX:
+            if min(waits.key_count, len(added) * databases) > WAITS_MAX:
                 return None
-            queues = waits.queues_of(added)
+            queues = waits.queues_of(added, databases)
             woken += sum(map(len, queues))
             if woken > WAITS_MAX:
                 return None

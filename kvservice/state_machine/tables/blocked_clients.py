@@ -34,7 +34,7 @@ Reference: Redis ``blocked.c``, ``handleClientsBlockedOnKeys``.
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -231,9 +231,12 @@ class BlockedClientTable:
         """Return whether a client is blocked on a key."""
         return place in self._by_place
 
-    def queues_of(self, keys: Container[bytes]) -> list[Collection[Wait]]:
-        """Return the clients that are blocked on each of these keys, in any database. It visits every awaited key."""
-        return [waits.values() for (_db, key), waits in self._by_place.items() if key in keys]
+    def queues_of(self, keys: Collection[bytes], databases: int) -> list[Collection[Wait]]:
+        """Return the clients that are blocked on each of these keys, in any database."""
+        by_place = self._by_place
+        if len(keys) * databases < len(by_place):
+            return [by_place[db, key].values() for key in keys for db in range(databases) if (db, key) in by_place]
+        return [waits.values() for (_db, key), waits in by_place.items() if key in keys]
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 

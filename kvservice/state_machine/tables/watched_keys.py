@@ -1,4 +1,7 @@
-"""The keys of Redis WATCH. They are replicated state, so a watch survives a failover.
+"""The keys of Redis WATCH.
+
+From level 8 on, only the leader has a watch, in ``Machine.leader_watches``. The replicated table has those that began
+at a lower level (dispatch/clients/watch).
 
 A watch is intact until one of its keys changes, and broken from then on. It is removed by EXEC, or when its client no
 longer needs it. Its name identifies the client's node and that node's incarnation (one start of its process), so that
@@ -80,6 +83,24 @@ class WatchTable:
         existed = [(databases[index], key) for (index, key), was_there in watch.keys.items() if was_there]
         return watch.is_broken or any(db.peek(key, db.clock.expired_ms) is None for db, key in existed)
 
+    def is_intact(self, name: bytes, databases: Sequence[Database]) -> bool:
+        """Return whether there is such a watch, and none of its keys has changed. Raise TimestampNeeded. Hot path."""
+        watch = self._watches.get(name)
+        if watch is None or watch.is_broken:
+            return False
+        for (index, key), was_there in watch.keys.items():
+            if was_there and (databases[index].get(key) is None or databases[index].has_expired_fields(key)):
+                return False
+        return True
+
+    def may_be_intact(self, name: bytes) -> bool:
+        """Like ``is_intact``, without looking for keys that have expired."""
+        return name in self._watches and not self._watches[name].is_broken
+
+    def places_of(self, name: bytes) -> Iterable[Place]:
+        """Return the keys of an intact watch."""
+        return self._watches[name].keys
+
     def has_noted_change(self, name: bytes) -> bool:
         """Like ``is_broken``, without looking at each key for one that has expired but is still stored."""
         return name in self._watches and self._watches[name].is_broken
@@ -90,18 +111,20 @@ class WatchTable:
     # -- watching -----------------------------------------------------------------------------------------------------
 
     def watch(self, name: bytes, db: Database, keys: Sequence[bytes]) -> None:
-        """Add keys to a watch, and create the watch if it is new. Raise Overloaded."""
+        """Add keys to a watch, and create the watch if it is new. Raise Overloaded or TimestampNeeded."""
         if self.bytes_used + sum(map(len, keys)) + KEY_BYTES * (len(keys) + 1) > BYTES_MAX:
             raise Overloaded("too many keys are watched in the cluster")
-        was_needed = self.is_needed
+        # A read that has to wait for an entry runs again, and must not have left anything behind.
+        found = [db.get(key) is not None for key in keys]
+        was_needed = bool(self._names)
         watch = self._watches.get(name)
         if watch is None:
             watch = self._watches[name] = Watch()
             self.bytes_used += KEY_BYTES + len(name)
-        for key in keys:
+        for key, is_there in zip(keys, found, strict=True):
             place = (db.index, key)
             if not watch.is_broken and place not in watch.keys:
-                watch.keys[place] = db.get(key) is not None
+                watch.keys[place] = is_there
                 self._names.setdefault(key, {})[db.index, name] = None
                 self.bytes_used += KEY_BYTES + len(key)
         if not was_needed:
@@ -109,15 +132,8 @@ class WatchTable:
 
     def end(self, name: bytes, databases: Sequence[Database]) -> bool:
         """Remove a watch; return whether it was intact."""
-        watch = self._watches.get(name)
-        if watch is None:
-            return False
-        is_intact = not watch.is_broken and all(
-            databases[index].get(key) is not None and not databases[index].has_expired_fields(key)
-            for (index, key), was_there in watch.keys.items()
-            if was_there
-        )
-        self._forget([name])
+        is_intact = self.is_intact(name, databases)
+        self.forget([name])
         return is_intact
 
     def forget(self, names: Iterable[bytes]) -> None:
@@ -134,6 +150,11 @@ class WatchTable:
     def forget_others(self, start: bytes, kept: bytes) -> None:
         """Remove the watches whose names start with ``start``, except those that start with a non-empty ``kept``."""
         self._forget(self._others(start, kept))
+
+    def forget_earlier_runs(self, incarnation: bytes) -> None:
+        """Remove the watches of a node's other processes, given the prefix of the names of its current one."""
+        if SEPARATOR in incarnation:
+            self.forget_others(incarnation[: incarnation.index(SEPARATOR) + 1], incarnation)
 
     def has_others(self, start: bytes, kept: bytes) -> bool:
         """Return whether ``forget_others`` would forget any."""

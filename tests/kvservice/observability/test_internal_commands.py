@@ -14,13 +14,14 @@ WRAPPERS = {
     "redan.import.batch": (b"importer source position 0 2 DEL k", b"EXEC DEL k"),
     "redan.txn": (b"0 1 2 DEL k", b"EXEC DEL k"),
     "redan.wait": (b"wait 0 BLPOP k 0", b"BLPOP k 0"),
+    "redan.leader.watch": (b"watch k", b"WATCH k"),
     "redan.look": (b"XREAD STREAMS k $", b"XREAD STREAMS k $"),
     "redan.watch": (b"watch k", b"WATCH k"),
 }
 # The commands of administration, and those that a node sends by itself or for a command that has been shown.
 HIDDEN = """
     backup clients countinslot databases default.user delivered evicted expired give hear hexpired inspect keysinslot
-    known lease.access lease.borrow import.close import.open lease.passed library lock.leave
+    known lease.access lease.borrow import.close import.open leader.unwatch lease.passed library lock.leave
     needs offer once.answer position restored script sdrained settings shard spopped together unwait unwatch
     time unwatched user users valuedigests voter watched
 """

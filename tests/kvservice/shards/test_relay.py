@@ -75,6 +75,18 @@ class Cluster(Network):
     def count(self, table: type) -> list[int]:
         return [len(node.machine.tables.of(table)) for node in self.by_number]
 
+    def count_watches(self) -> list[int]:
+        for node in self.by_number:
+            node.replica.watches.tidy()
+        self.settle()
+        return [len(node.machine.leader_watches) + len(node.machine.tables.of(WatchTable)) for node in self.by_number]
+
+    def hold_level(self, number: int) -> None:
+        """Put a shard back to the level below 8, and let the others learn of it."""
+        machine = self.by_number[number].machine
+        machine.reported_level = machine.tables.feature_level.value = 7
+        self.run(3)
+
     def cut(self, number: int) -> None:
         """End the link from shard 0 to another shard."""
         self.home.shards.links.to(number).close("cut")
@@ -219,7 +231,7 @@ def test_exec_on_any_shard_runs_only_if_watched_key_is_unchanged(cluster: Cluste
     client(f"WATCH {key}")
     cluster.client(2)(f"SET {key} 7")
     assert client(*lines)[-1] is NULL_ARRAY
-    assert cluster.count(WatchTable) == [0, 0, 0]
+    assert cluster.count_watches() == [0, 0, 0]
 
 
 @pytest.mark.parametrize("event", ["cut", "move", "move and back", "cut and watch more"])
@@ -236,7 +248,7 @@ def test_exec_aborts_if_connection_to_other_shard_dropped_or_slot_moved_after_wa
         cluster.move(b=1)
     more = ["WATCH {b}2"] if "more" in event else []
     assert client(*more, "MULTI", "INCR b", "EXEC", "GET b", seconds=1)[-2:] == [NULL_ARRAY, None]
-    assert cluster.count(WatchTable) == [0, 0, 0]
+    assert cluster.count_watches() == [0, 0, 0]
 
 
 @pytest.mark.parametrize("key", "ab")
@@ -247,11 +259,11 @@ def test_watch_on_any_shard_is_removed_on_unwatch_or_disconnect(cluster: Cluster
         client(f"WATCH {key}", "UNWATCH")
     else:
         client(f"WATCH {key}")
-        assert sum(cluster.count(WatchTable)) == 1
+        assert sum(cluster.count_watches()) == 1
         cluster.home.replica.connections.disconnected(client.session)
         cluster.settle()
     relay = cluster.home.shards.relay
-    assert (cluster.count(WatchTable), relay._watch_links, relay._watch_slots) == ([0, 0, 0], {}, {})
+    assert (cluster.count_watches(), relay._watch_links, relay._watch_slots) == ([0, 0, 0], {}, {})
 
 
 def test_pipelined_watch_and_unwatch_across_shards_leave_no_watch_behind(cluster: Cluster) -> None:
@@ -261,9 +273,38 @@ def test_pipelined_watch_and_unwatch_across_shards_leave_no_watch_behind(cluster
     for lines in (("WATCH b", "UNWATCH"), ("WATCH a", "UNWATCH"), ("WATCH b", "WATCH {b}2", "UNWATCH") * 2):
         assert client(*lines, seconds=2) == [OK] * len(lines)
     assert cluster.client(1)("WATCH b") == [OK]
-    [(name, *_rest)] = cluster.by_number[1].machine.tables.of(WatchTable).records()
-    assert cluster.by_number[1].ask(b"REDAN.UNWATCH", name, name) == OK
-    assert cluster.count(WatchTable) == [0, 0, 0]
+    [(name, *_rest)] = cluster.by_number[1].machine.leader_watches.records()
+    assert cluster.by_number[1].ask(b"REDAN.LEADER.UNWATCH", name, name) == OK
+    assert cluster.count_watches() == [0, 0, 0]
+
+
+@pytest.mark.parametrize("key", "ab")
+def test_optimistic_transaction_on_any_shard_takes_one_entry_and_none_without_a_write(
+    cluster: Cluster, key: str
+) -> None:
+    client, owner = cluster.client(), cluster.by_number["ab".index(key)]
+    for rest, entries in (([f"INCR {key}"], 1), ([f"GET {key}"], 0), ([], 0)):
+        before = len(owner.payloads())
+        client(f"WATCH {key}", f"GET {key}")
+        assert isinstance(client("MULTI", *rest, "EXEC")[-1], list)
+        client(f"WATCH {key}")
+        client("UNWATCH")
+        assert cluster.count_watches() == [0, 0, 0]
+        assert len(owner.payloads()) - before == entries
+
+
+@pytest.mark.parametrize("older", [0, 1], ids=["the client's shard", "the owner"])
+@pytest.mark.parametrize("inside", ["INCR b", "GET b"])
+def test_watch_works_between_shards_of_different_levels(cluster: Cluster, older: int, inside: str) -> None:
+    cluster.hold_level(older)
+    client = cluster.client()
+    for written, is_broken in (("{b}3", False), ("b", True), ("{b}2", True)):
+        assert client("WATCH b", "WATCH {b}2") == [OK, OK]
+        assert len(cluster.by_number[1].machine.tables.of(WatchTable)) == older
+        cluster.client(2)(f"SET {written} 7")
+        reply = client("MULTI", inside, "EXEC")[-1]
+        assert reply is NULL_ARRAY if is_broken else isinstance(reply, list)
+    assert cluster.count_watches() == [0, 0, 0]
 
 
 def test_cached_script_moves_with_slot_to_shard_that_already_owns_slots(cluster: Cluster) -> None:

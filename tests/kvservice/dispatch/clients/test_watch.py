@@ -13,6 +13,7 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import NULL_ARRAY, OK
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.watched_keys import WatchTable
+from replication.feature_level import NEWEST_LEVEL
 from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.harness.several_clients import SEVERAL, play
 from tests.kvservice.commands.makers import KEYS
@@ -75,13 +76,18 @@ def test_random_watch_and_multi_commands_from_three_clients_match_redis() -> Non
     assert sum(count for start, count in seen.items() if start[:1] == b"*") > 100
 
 
-@pytest.fixture
-def node() -> FakeNode:
-    return FakeNode()
+@pytest.fixture(params=[7, NEWEST_LEVEL], ids="level {}".format)
+def node(request: pytest.FixtureRequest) -> FakeNode:
+    node = FakeNode()
+    node.machine.reported_level = request.param
+    return node
+
+
+only_replicated = pytest.mark.parametrize("node", [7], indirect=True)
 
 
 def table_of(node: FakeNode) -> WatchTable:
-    return node.machine.context.tables.of(WatchTable)
+    return node.machine.leader_watches if node.machine.level > 7 else node.machine.tables.of(WatchTable)
 
 
 def settle(node: FakeNode) -> None:
@@ -108,6 +114,7 @@ def test_watch_is_released_by_exec_discard_reset_unwatch_and_disconnect(node: Fa
     assert node.machine.tables.digest == 0
 
 
+@only_replicated
 def test_failed_attempt_to_unwatch_keys_is_retried(node: FakeNode) -> None:
     peer = node.peer()
     node.run(peer, "WATCH a")
@@ -125,6 +132,7 @@ def test_failed_attempt_to_unwatch_keys_is_retried(node: FakeNode) -> None:
     assert len(table_of(node)) == 0
 
 
+@only_replicated
 def test_restarted_node_removes_watches_from_before_restart(node: FakeNode) -> None:
     node.replica.begin_incarnation("n1", 1)
     node.run(node.peer(), "WATCH a")
@@ -141,7 +149,7 @@ def test_restarted_node_removes_watches_from_before_restart(node: FakeNode) -> N
 def test_leader_removes_watches_of_node_that_stays_down(node: FakeNode) -> None:
     machine = node.machine
     machine.begin_entry(1, 1, 1, b"")
-    machine.context.call([b"REDAN.WATCH", b"gone/7/1", b"a"])
+    table_of(node).watch(b"gone/7/1", machine.databases[0], [b"a"])
     machine.end_entry()
     for seconds, left in ((2.0, 1), (9.0, 1), (2.0, 0)):
         node.now_s += seconds
@@ -150,16 +158,32 @@ def test_leader_removes_watches_of_node_that_stays_down(node: FakeNode) -> None:
         assert len(table_of(node)) == left
 
 
-def test_exec_aborts_when_its_watch_is_missing_from_replicated_state(node: FakeNode) -> None:
+def test_exec_aborts_when_its_watch_is_missing(node: FakeNode) -> None:
     peer = node.peer()
     node.run(peer, "WATCH a")
     table_of(node).forget([peer.watch])
     assert node.run(peer, "MULTI", "SET a 1", "EXEC", "EXISTS a")[-2:] == [NULL_ARRAY, 0]
 
 
+@only_replicated
+@pytest.mark.parametrize("written", ["a", "b", "other"])
+@pytest.mark.parametrize("inside", ["SET c 1", "GET c", "EVAL return(1) 0"])
+def test_watch_that_is_open_when_the_level_rises_goes_on(node: FakeNode, written: str, inside: str) -> None:
+    peer, replicated = node.peer(), table_of(node)
+    node.run(peer, "WATCH a")
+    node.machine.reported_level = NEWEST_LEVEL
+    node.run(peer, "WATCH b")
+    node.run(node.peer(), f"SET {written} 1")
+    node.send(peer, "MULTI", inside, "EXEC")
+    settle(node)
+    assert (peer.taken()[-1] is NULL_ARRAY) == (written != "other")
+    node.run(peer, "WATCH a")
+    assert (len(replicated), len(node.machine.leader_watches)) == (0, 1)
+
+
 def test_watched_key_count_grows_with_watch_and_resets_at_exec(node: FakeNode) -> None:
     peer = node.peer()
-    node.run(peer, "WATCH a b", "WATCH c")
+    node.run(peer, "WATCH a b", "SET d 1", "WATCH c")
     assert peer.keys_watched == 3
     node.run(peer, "MULTI", "EXEC")
     assert peer.keys_watched == 0
@@ -206,6 +230,7 @@ def test_watch_on_expired_key_behaves_the_same_whether_or_not_key_was_already_re
     assert mirror.is_equal(node.machine)
 
 
+@only_replicated
 def test_snapshot_preserves_watched_keys(node: FakeNode) -> None:
     peer, broken = node.peer(), node.peer()
     node.run(peer, "SET k 1", "WATCH k nosuch")

@@ -58,7 +58,9 @@ def test_watch_on_follower_detects_write_made_through_another_node(cluster: Fake
         assert is_null(say(cluster, "n2", watching, "MULTI", "PING", "EXEC")[-1]) == is_broken
 
 
-def test_watch_survives_leader_change(cluster: FakeCluster) -> None:
+def test_replicated_watch_survives_leader_change(cluster: FakeCluster) -> None:
+    for node in cluster.nodes.values():
+        node.machine.reported_level = 7
     watching, unchanged = cluster.nodes["n2"].peer(), cluster.nodes["n2"].peer()
     say(cluster, "n2", watching, "WATCH k")
     say(cluster, "n2", unchanged, "WATCH j")

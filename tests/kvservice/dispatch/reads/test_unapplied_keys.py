@@ -112,7 +112,7 @@ def test_random_log_entries_cover_every_command_that_declares_its_changes():
     ("function", "old", "new"),
     [
         (CommandSpec.changed_keys, "self.keys_of(args) or", "self.keys_of(args)[:1] or"),
-        (UnappliedKeys._collect, "self._with_woken(keys)", "keys"),
+        (UnappliedKeys._collect, "self.with_woken(keys)", "keys"),
         (CommandSpec.changed_keys, " or None", ""),
         (CommandSpec.changed_keys, "self.changes(args)", '() if "exec" in self.name else self.changes(args)'),
     ],
@@ -220,4 +220,7 @@ def test_many_blocked_clients_count_as_changing_every_key_only_if_woken_or_on_ma
     assert follower.receive("RPUSH jobs 1").found() is None
     follower = Follower(*(waiting(number, f"BLPOP jobs{number} 0") for number in range(WAITS_MAX + 1)))
     assert follower.found() == set()
-    assert follower.receive("SET a 1").found() is None
+    assert follower.receive("SET a 1").found() == {b"a"}
+    follower.receive(waiting("m", "BLMOVE from to LEFT LEFT 0")).apply()
+    assert follower.receive("RPUSH from 1").found() == {b"from", b"to"}
+    assert follower.receive("DEL " + " ".join(map(str, range(WAITS_MAX)))).found() is None

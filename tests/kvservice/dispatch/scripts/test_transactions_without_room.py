@@ -4,7 +4,6 @@ import pytest
 
 from kvservice.commands.internal import request_ids, transactions, txn
 from kvservice.node.commands.registry import TABLE
-from kvservice.state_machine.tables.watched_keys import WatchTable
 from tests.kvservice.search.indexed_node import IndexedNode, plain
 
 SCRIPT = [b"EVAL", b"return 1", b"0"]
@@ -28,8 +27,9 @@ def test_transaction_with_a_script_is_refused_only_if_it_adds_data(form, write, 
 def test_transaction_that_was_queued_before_memory_filled_is_aborted_and_ends_its_watch():
     node = IndexedNode("SET old 1", "WATCH old", "MULTI", "RPUSH new x", SCRIPT)
     watch = node.client.watch
-    assert watch in node.machine.tables.of(WatchTable)
+    assert watch in node.machine.leader_watches
     node.say("CONFIG SET maxmemory 1", peer=node.peer())
     assert node.say("EXEC").startswith("EXECABORT Transaction discarded because of: OOM")
     assert node.db.key_count == 1
-    assert watch not in node.machine.tables.of(WatchTable)
+    node.replica.watches.tidy()
+    assert watch not in node.machine.leader_watches
