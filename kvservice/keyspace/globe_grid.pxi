@@ -3,13 +3,15 @@
 # A grid of 2^26 rows and columns covers the globe. The score of a position interleaves the bits of its row and column,
 # the highest first. So all positions in one cell of a coarser grid form one range of scores.
 #
-# Guarantees: the same scores and cells as Redis, scanned in the same order.
+# Guarantees: the same scores and cells as Redis, scanned in the same order. The ends of a cell's range
+# are left out where they lie outside the shape.
 # Reference: G. Niemeyer, geohash; Redis ``geohash.c`` and ``geohash_helper.c``.
 
 cdef enum:
     FINEST = 26  # the number of bits of a row, and of a column
     SCORE_BITS = 2 * FINEST
     POLE = 90  # standard geohashes, unlike the scores, cover the latitudes from pole to pole
+    TRIMMED_FROM = 9  # in so fine a grid, the bounding box of a shape is right to within a thousandth
     POLAR_LATITUDE = 66
     NEAR_POLE = 80  # from this latitude on, cells are so narrow that a search uses a coarser grid
 
@@ -66,7 +68,10 @@ def ranges_around(shape, exact=None, /):
         if not _reaches(cell, needed):
             cell = _cell_of(area.middle, cell.digits - 1, _LATITUDE_MAX)
     here = _borders_of(cell)
-    cdef list ranges = [_scores_of(cell)]
+    cdef Cell lowest = Cell(0, 0, FINEST), highest = Cell(1 << 30, 1 << 30, FINEST)
+    if cell.digits >= TRIMMED_FROM and fabs(area.middle.latitude) < <int>NEAR_POLE:
+        _narrow(&lowest, &highest, needed)
+    cdef list ranges = [_scores_of(cell, lowest, highest)]
     for at in range(8):
         columns, rows = COLUMN_STEPS[at], ROW_STEPS[at]
         if cell.digits > 1 and (
@@ -76,7 +81,7 @@ def ranges_around(shape, exact=None, /):
             or (rows > 0 and here.north > needed.north)
         ):
             continue
-        scores = _scores_of(_beside(cell, columns, rows))
+        scores = _scores_of(_beside(cell, columns, rows), lowest, highest)
         # In a grid of two rows or columns, both sides are the same cell.
         if len(ranges) == 1 or scores != ranges[len(ranges) - 1]:
             ranges.append(scores)
@@ -162,10 +167,21 @@ cdef Borders _borders_of(Cell cell) noexcept:
     )
 
 
-cdef tuple _scores_of(Cell cell):
-    """Return a cell's range of scores; the end is exclusive."""
-    cdef int shift = SCORE_BITS - 2 * cell.digits
-    return _number_of(cell) << shift, (_number_of(cell) + 1) << shift
+cdef void _narrow(Cell* lowest, Cell* highest, Borders box) noexcept:
+    """Set the finest cells at two corners of a box with a margin, unless it reaches the end of the longitudes."""
+    cdef double across = (box.east - box.west) / 100 + 1e-5, along = (box.north - box.south) / 100 + 1e-5
+    if -_LONGITUDE_MAX < box.west - across and box.east + across < _LONGITUDE_MAX:
+        lowest[0] = _cell_of(Place(box.west - across, box.south - along), FINEST, _LATITUDE_MAX)
+        highest[0] = _cell_of(Place(box.east + across, box.north + along), FINEST, _LATITUDE_MAX)
+
+
+cdef tuple _scores_of(Cell cell, Cell lowest, Cell highest):
+    """Return the range of scores of a cell's part between two corners; the end is exclusive."""
+    cdef int shift = FINEST - cell.digits
+    lowest.column, lowest.row = max(lowest.column, cell.column << shift), max(lowest.row, cell.row << shift)
+    highest.column = min(highest.column, <uint32_t>(((cell.column + 1) << shift) - 1))
+    highest.row = min(highest.row, <uint32_t>(((cell.row + 1) << shift) - 1))
+    return _number_of(lowest), max(_number_of(lowest), _number_of(highest) + 1)
 
 
 cdef Borders _borders_around(const Area* area, exact):

@@ -131,6 +131,20 @@ def test_geosearch_examines_only_members_of_nearby_cells(ours: InProcess, monkey
     assert 0 < len(found) <= looked_at < 300
 
 
+def test_ranges_of_a_small_shape_include_the_places_at_its_border() -> None:
+    rng = Random(9)
+    for _ in range(300):
+        longitude, latitude, size_m = rng.uniform(-170, 170), rng.uniform(-60, 60), 10 ** rng.uniform(0, 5)
+        shape = rng.choice([circle(longitude, latitude, size_m), box(longitude, latitude, 2 * size_m, 2 * size_m)])
+        along = size_m / 111_000
+        across = along / math.cos(math.radians(latitude))
+        steps = [[rng.choice([-1, 0, 1]) * rng.gauss(1, 0.01) for _ in range(2)] for _ in range(60)]
+        members = [(b"", float(score_of(longitude + x * across, latitude + y * along))) for x, y in steps]
+        ranges = ranges_around(shape)
+        for _, _, score, _ in found_in(shape, members):
+            assert any(first <= score < end for first, end in ranges), shape
+
+
 @pytest.mark.slow
 def test_geo_search_of_nearby_cells_finds_same_members_as_full_scan() -> None:
     """The test stays away from the poles, where Redis misses some members and Redan does too."""
