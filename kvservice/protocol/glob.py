@@ -40,6 +40,7 @@ _TOKEN: Final = re.compile(
     rb"(?P<stars>\*+)|\[(?P<not>\^?)(?P<items>(?>%b)*+)\]?|\\?." % _CLASS_ITEM.pattern, re.DOTALL
 )
 """A run of stars, or else the part of a pattern that matches one byte."""
+_RUN_OR_TOKEN: Final = re.compile(rb"(?P<plain>[^*?[\\]+)|" + _TOKEN.pattern, re.DOTALL)
 
 
 def is_literal(pattern: bytes) -> bool:
@@ -107,10 +108,12 @@ def segments_of(pattern: bytes, ignore_case: bool = False) -> tuple[tuple[bytes,
     """Split a pattern at its runs of stars, into an item for each byte that it matches."""
     segments: list[list[bytes]] = [[]]
     items = {b"?": ANY}
-    for token in _TOKEN.finditer(pattern):
+    for token in (_TOKEN if ignore_case else _RUN_OR_TOKEN).finditer(pattern):
         kind, text = token.lastgroup, token[0]
         if kind == "stars":
             segments.append([])
+        elif kind == "plain":
+            segments[-1] += map(int.to_bytes, text)
         elif kind is None and text != b"?" and not ignore_case:
             segments[-1].append(text[-1:])
         else:

@@ -69,6 +69,20 @@ CLASSES: Final[dict[bytes, type[Collection]]] = {b"list": List, b"set": Set, b"h
 # -- writing -----------------------------------------------------------------------------------------------------------
 
 
+def packed_body(value: object) -> bytes | None:
+    """Return the body of a small collection that Redis keeps in one block; None for any other value."""
+    if type(value) is Hash and value.encoding == SMALL:
+        rdb_type, packed = HASH_LISTPACK, listpack_of([*chain.from_iterable(value.items())])
+    elif type(value) is Set and value.encoding == INTSET:
+        rdb_type, packed = SET_INTSET, intset_of(sorted(map(int, value.items())))
+    elif type(value) is SortedSet and value.encoding == SMALL:
+        texts = [text for member, score in value.range(0, len(value)) for text in (member, score_text(score))]
+        rdb_type, packed = SORTED_SET_LISTPACK, listpack_of(texts)
+    else:
+        return None
+    return rdb_type.to_bytes() + encoded_bytes(packed)
+
+
 def body_pieces(value: Collection, limits: EncodingLimits) -> Iterator[bytes]:
     """Yield a collection's body in pieces. An empty piece only gives the caller a chance to pause."""
     if isinstance(value, Stream):
@@ -77,23 +91,18 @@ def body_pieces(value: Collection, limits: EncodingLimits) -> Iterator[bytes]:
         if value.earliest_ms is not None:
             return expiring_hashes.redis_pieces(value, is_small=value.encoding == SMALL)
         value = value.fields
+    if (body := packed_body(value)) is not None:
+        return iter((body,))
     if isinstance(value, List):
         return _list(value, limits.list_max_listpack_size)
     if isinstance(value, Set):
-        if value.encoding == INTSET:
-            return _packed(SET_INTSET, intset_of(sorted(map(int, value.items()))))
         return _unpacked(SET, len(value), lambda first, count: encoded_strings(value.items(first, count)))
     if isinstance(value, Hash):
-        if value.encoding == SMALL:
-            return _packed(HASH_LISTPACK, listpack_of(list(chain.from_iterable(value.items()))))
         return _unpacked(
             HASH,
             len(value),
             lambda first, count: encoded_strings(list(chain.from_iterable(value.items(first, count)))),
         )
-    if value.encoding == SMALL:
-        texts = [text for member, score in value.range(0, len(value)) for text in (member, score_text(score))]
-        return _packed(SORTED_SET_LISTPACK, listpack_of(texts))
     size = len(value)
     # From the greatest to the smallest, as Redis does.
     return _unpacked(
@@ -104,11 +113,6 @@ def body_pieces(value: Collection, limits: EncodingLimits) -> Iterator[bytes]:
 def score_text(score: float) -> bytes:
     """Format a score as Redis 7.0 writes it into a small sorted set, where -0 becomes 0."""
     return b"%.17g" % (score + 0.0)
-
-
-def _packed(rdb_type: int, packed: bytes) -> Iterator[bytes]:
-    yield bytes((rdb_type,))
-    yield encoded_bytes(packed)
 
 
 def _unpacked(rdb_type: int, size: int, encoded: Callable[[int, int], bytes]) -> Iterator[bytes]:

@@ -87,9 +87,9 @@ encoded_scored: Final = compiled.encoded_scored
 def encoded_length(size: int) -> bytes:
     """Encode a length or a count."""
     if size < 1 << 6:
-        return bytes((size,))
+        return size.to_bytes()
     if size < 1 << 14:
-        return bytes((0x40 | size >> 8, size & 0xFF))
+        return (0x4000 | size).to_bytes(2)
     if size < 1 << 32:
         return bytes((LENGTH_32,)) + size.to_bytes(4, "big")
     return bytes((LENGTH_64,)) + size.to_bytes(8, "big")

@@ -19,7 +19,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeGuard, cast
+from itertools import chain
+from typing import Final, TypeGuard
 
 import anycrc  # type: ignore[import-untyped]
 
@@ -28,7 +29,7 @@ from kvservice.commands.base.arguments import SYNTAX_ERROR, check_length, intege
 from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import OF_VALUE, CommandGroup
 from kvservice.commands.base.growth import adding
-from kvservice.commands.base.lookup import expect_bytes, raw_of
+from kvservice.commands.base.lookup import expect_bytes
 from kvservice.commands.base.sliced_reads import LongRead, Steps, at_once, is_long, with_copy
 from kvservice.documents import spelling
 from kvservice.errors import BusyKey, RequestError
@@ -37,11 +38,11 @@ from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
 from kvservice.keyspace.pausing import paced
-from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact
+from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact, text_of
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.rdb import hash_templates
-from kvservice.rdb.collections import body_pieces, collection_of, hash_of_template
+from kvservice.rdb.collections import body_pieces, collection_of, hash_of_template, packed_body
 from kvservice.rdb.documents import CBOR_GROWTH_MAX, document_pieces, is_document, read_document, text_bytes_max
 from kvservice.rdb.file import VALUES
 from kvservice.rdb.footprint import bytes_of_collection, bytes_of_template_hash
@@ -56,7 +57,7 @@ from kvservice.state_machine.behaviour_levels import (
     RESTORE_TAKES_COLLECTIONS,
 )
 from kvservice.state_machine.context import Context
-from kvservice.structures import Collection, Document
+from kvservice.structures import COLLECTIONS, Document
 from replication.feature_level import LEVEL_8, NEWEST_LEVEL, OLDEST_LEVEL
 
 WHOLE_STRING_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -74,27 +75,37 @@ command = CommandGroup("generic")
 
 def dumped(value: Value, limits: EncodingLimits) -> bytes:
     """Return the payload of a value."""
-    return at_once(dumping(value, limits))
+    body = packed_body(value) or _string_body(value)
+    return at_once(dumping(value, limits)) if body is None else payload_of(body)
 
 
 def dumping(value: Value, limits: EncodingLimits) -> Steps[bytes]:
     """Build the payload of a value in steps."""
-    payload = Payload()
+    pieces: Iterator[bytes]
     if _is_in_pieces(value):
-        payload.add(bytes((STRING,)))
         read = value.pieces if isinstance(value, PagedString) else partial(_pieces_of, value)
-        pieces = encoded_in_pieces(read, len(value))
-    elif type(value) in STRING_TYPES:
-        # Compressing it as a whole gives the same bytes as in Redis.
-        return payload_of(bytes((STRING,)) + encoded_string(bytes(raw_of(value))))
+        pieces = chain([STRING.to_bytes()], encoded_in_pieces(read, len(value)))
+    elif (whole := _string_body(value)) is not None:
+        return payload_of(whole)
     elif type(value) is Document:
         pieces = document_pieces(value)
     else:
-        pieces = body_pieces(cast("Collection", value), limits)
+        pieces = body_pieces(value, limits)  # type: ignore[arg-type]
+    body, checksum = [], 0
     for piece in pieces:
-        payload.add(piece)
+        if piece:
+            body.append(piece)
+            checksum = crc64(piece, checksum)
         yield
-    return payload.close()
+    version = version_for(body[0][0]).to_bytes(2, "little")
+    return b"".join((*body, version, crc64(version, checksum).to_bytes(8, "little")))
+
+
+def _string_body(value: Value) -> bytes | None:
+    """Return the body of a string that is compressed as a whole, as in Redis; None for any other value."""
+    if type(value) not in STRING_TYPES or _is_in_pieces(value):
+        return None
+    return STRING.to_bytes() + encoded_string(text_of(value))
 
 
 def _is_in_pieces(value: Value) -> TypeGuard[PagedString | bytes]:
@@ -107,28 +118,9 @@ def _pieces_of(text: bytes) -> Iterator[bytes]:
 
 def payload_of(body: bytes, version: int | None = None) -> bytes:
     """Return ``body`` with a version, by default the oldest that has its type, and the checksum appended."""
-    payload = Payload()
-    payload.add(body)
-    return payload.close(version)
-
-
-class Payload:
-    """A payload that is built from pieces."""
-
-    def __init__(self) -> None:
-        self._pieces: list[bytes] = []
-        self._checksum = 0
-
-    def add(self, piece: bytes) -> None:
-        """Append a piece."""
-        self._pieces.append(piece)
-        self._checksum = int(crc64(piece, self._checksum))
-
-    def close(self, version: int | None = None) -> bytes:
-        """Return the payload with version and checksum."""
-        rdb_type = next((piece[0] for piece in self._pieces if piece), STRING)
-        self.add((version or version_for(rdb_type)).to_bytes(2, "little"))
-        return b"".join((*self._pieces, self._checksum.to_bytes(8, "little")))
+    text = body + (version or version_for(body[0] if body else STRING)).to_bytes(2, "little")
+    checksum: int = crc64(text)
+    return text + checksum.to_bytes(8, "little")
 
 
 def version_of(payload: bytes) -> int:
@@ -239,12 +231,12 @@ def dump(ctx: Context, args: Args) -> Reply:
     if value is None:
         ctx.missed(args[1])
         return None
-    if isinstance(value, PagedString) or _is_in_pieces(value):
+    if type(value) in COLLECTIONS:
+        ctx.expect(len(value))  # type: ignore[arg-type]
+    elif type(value) is PagedString or _is_in_pieces(value):
         expect_bytes(ctx, len(value))
     elif type(value) is Document:
         expect_bytes(ctx, len(value.text))
-    elif is_long(value):
-        ctx.expect(len(cast("Collection", value)))
     ctx.hits += 1
     return dumped(value, ctx.thresholds)
 
@@ -309,13 +301,14 @@ def restore(ctx: Context, args: Args) -> Reply:
     expiry_ms = ttl_ms if options.absolute or not ttl_ms else ttl_ms + now_ms
     if ttl_ms < 0 or expiry_ms > INT64_MAX:
         raise RequestError("Invalid TTL value, must be >= 0")
-    if level_of(args) > ctx.tables.level:
+    level = ctx.level
+    if level < NEWEST_LEVEL and level_of(args) > level:
         # The entry was written by a release without this type or version. Replay must give its error too.
-        body_of_payload(args[3], ctx.tables.level)
+        body_of_payload(args[3], level)
         raise RequestError(BAD_FORMAT)
     if is_document(args[3]):
         ctx.expect(_length_of_document(args[3]) // CBOR_GROWTH_MAX)  # each byte of CBOR can be an element
-    value = restored(args[3], ctx.thresholds, ctx.tables.level)
+    value = restored(args[3], ctx.thresholds, level)
     check_deadlines(ctx, value)
     if expiry_ms:
         check_time(ctx, expiry_ms)

@@ -6,6 +6,7 @@ Leaves to the caller: changing no key while a call is paused.
 """
 
 cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_Next
 from cpython.object cimport PyObject
 
@@ -153,7 +154,7 @@ cdef class Selection:
 
     cdef inline bint _is_wanted(self, key, value) except -1:
         if type(self._matches) is Segments:
-            if not (<Segments>self._matches).match(key, len(<bytes>key)):
+            if not (<Segments>self._matches).match(<unsigned char*>PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)):
                 return False
         elif self._matches is not None and not self._matches(key):
             return False
@@ -178,7 +179,7 @@ cdef Py_ssize_t _place(list placed, keys, long long first, long long stop) excep
     """Append the keys in a range of positions, each after its position; return the length of the list."""
     cdef long long position
     for key in keys:
-        position = crc32_at(key, len(key))
+        position = crc32_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
         if first <= position < stop:
             placed.append((position, key))
     return len(placed)

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice
-from operator import itemgetter
+from itertools import chain, islice, repeat
+from operator import contains, itemgetter
 from typing import Any, Final, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
@@ -178,7 +178,7 @@ def sorted_texts(ctx: Context, value: Sortable, options: SortOptions) -> list[by
         places = sorted(range(len(texts)), key=keys.__getitem__, reverse=options.descending)
         return [texts[at] for at in places[first : first + count]]
     if options.is_alpha:
-        is_cut = options.target is None and any(b"\0" in text for text in texts)
+        is_cut = options.target is None and any(map(contains, texts, repeat(0)))
         texts.sort(key=_up_to_zero if is_cut else None, reverse=options.descending)
         return texts[first : first + count]
     weights = weights_of(texts if options.by is None else [text or b"0" for text in options.by.found(ctx, texts)])
@@ -294,7 +294,7 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
         return _sorted_later(ctx, value, options)
     count = options.part_of(len(value))[1]
     further_count = count * (len(options.gets) - FEW_PATTERNS)
-    if not may_store and further_count > FURTHER_RESULTS_MAX and ctx.tables.level >= LEVEL_8:
+    if not may_store and further_count > FURTHER_RESULTS_MAX and ctx.level >= LEVEL_8:
         raise RequestError("the reply of SORT_RO would have too many elements; use LIMIT, or fewer GET patterns")
     read_count = count if not options.is_sorted and type(value) is not Set else len(value)
     ctx.expect(read_count)
@@ -309,17 +309,19 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
 
 def _reply_or_store(ctx: Context, parts: Iterable[list[bytes]], options: SortOptions, count: int) -> Reply:
     """Return ``count`` sorted elements, or the values that GET selects for them; with STORE, store them instead."""
+    if options.target is None and not options.gets:
+        return [*chain.from_iterable(parts)]
     patterns = [*map(Pattern, options.gets)]
     shared = _SharedValues(ctx) if options.target is None else None
     answers = (_apply_gets(ctx, texts, patterns, shared) for texts in parts)
     if options.target is None:
         return [text for texts in answers for text in texts]
     result, size_bytes = List(), 0
-    bytes_max = _stored_bytes_max(count * len(patterns)) if ctx.tables.level >= LEVEL_8 else STORED_BYTES_MAX
+    bytes_max = _stored_bytes_max(count * len(patterns)) if ctx.level >= LEVEL_8 else STORED_BYTES_MAX
     for texts in answers:
         elements = [text or b"" for text in texts]
         size_bytes += sum(map(len, elements))
-        if patterns and size_bytes > bytes_max and ctx.tables.level >= SORT_STORES_LIMITED_BYTES:
+        if patterns and size_bytes > bytes_max and ctx.level >= SORT_STORES_LIMITED_BYTES:
             raise RequestError(f"SORT with GET stores at most {bytes_max} bytes")
         result.extend(elements)
     return _stored(ctx, options.target, result)
@@ -333,7 +335,7 @@ class _SharedValues:
     """Keeps one copy of each value in a reply, however many elements and patterns find it."""
 
     def __init__(self, ctx: Context) -> None:
-        self._is_limited = ctx.tables.level >= LEVEL_8
+        self._is_limited = ctx.level >= LEVEL_8
         self._values: dict[bytes | None, bytes | None] = {None: None}
         self._repeated_bytes = 0
 

@@ -217,7 +217,7 @@ def bitop(ctx: Context, args: Args) -> Reply:
     Shorter strings are padded with zero bytes. The reply is the length of the result.
     """
     operation = args[1].upper()
-    is_newer = operation in NEWER_OPERATIONS and ctx.tables.level >= BITOP_HAS_MORE_OPERATIONS
+    is_newer = operation in NEWER_OPERATIONS and ctx.level >= BITOP_HAS_MORE_OPERATIONS
     if not is_newer and operation not in OPERATIONS and operation != b"NOT":
         raise RequestError(SYNTAX_ERROR)
     if operation in OF_FIRST_AND_OTHERS and len(args) < 5:
