@@ -62,17 +62,20 @@ class LongValues:
 
 def waiting_keys(databases: Sequence[Database]) -> int:
     """Return how many keys of flushed databases, and large collections, are not freed yet."""
-    return sum(_waiting_flushed_keys(db) + len(db.dropped) for db in databases)
+    return sum([_waiting_flushed_keys(db) + len(db.dropped) for db in databases if db.retired or db.dropped])
 
 
 def _waiting_flushed_keys(db: Database) -> int:
-    return sum(sum(map(len, values)) for values, _expires in db.retired)
+    return sum(sum(map(len, values)) for values, _expires in db.retired) if db.retired else 0
 
 
 def waiting_bytes(databases: Sequence[Database]) -> int:
     """Return an estimate of the memory that is not freed yet. It includes what a collection shares with a copy."""
-    flushed = sum(db.retired_key_bytes * sum(map(len, values)) for db in databases for values, _expires in db.retired)
-    return flushed + sum(value.cost for db in databases for value in db.dropped)
+    size = 0
+    for db in databases:
+        if db.retired or db.dropped:
+            size += db.retired_key_bytes * _waiting_flushed_keys(db) + sum([value.cost for value in db.dropped])
+    return size
 
 
 def freed_count(db: Database) -> int:

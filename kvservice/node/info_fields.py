@@ -58,9 +58,19 @@ class LabeledFigure(NamedTuple):
     """Replaces ``read`` for /metrics, if clients can choose the labels."""
 
 
+class Constant(NamedTuple):
+    """The ``read`` of a value that never changes, which INFO prints only once."""
+
+    value: Value
+
+    def __call__(self, _reading: Reading) -> Value:
+        """Return the value."""
+        return self.value
+
+
 def _always(value: Value, fields: str) -> list[Figure]:
     """Return fields with a constant value; 0 stands for a feature that Redan lacks."""
-    return [Figure(field, lambda _reading: value) for field in fields.split()]
+    return [Figure(field, Constant(value)) for field in fields.split()]
 
 
 def _sized(field: str, read: Callable[[Reading], int], metric: str = "", text: str = "") -> list[Figure]:
@@ -81,29 +91,29 @@ REDAN_VERSION: Final = _installed_version()
 
 
 def _module(name: str) -> Figure:
-    return Figure("module", lambda _: module_line(name))
+    return Figure("module", Constant(module_line(name)))
 
 
 def _processor(name: str, who: int) -> list[Figure]:
     """Return the fields for system and user CPU time, in seconds."""
     return [
-        Figure(f"used_cpu_sys{name}", lambda _: f"{resource.getrusage(who).ru_stime:.6f}"),
-        Figure(f"used_cpu_user{name}", lambda _: f"{resource.getrusage(who).ru_utime:.6f}"),
+        Figure(f"used_cpu_sys{name}", lambda r: f"{r.usage(who).ru_stime:.6f}"),
+        Figure(f"used_cpu_user{name}", lambda r: f"{r.usage(who).ru_utime:.6f}"),
     ]
 
 
 FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
     "Server": [
-        Figure("redis_version", lambda _: REDIS_VERSION),
-        Figure("redan_version", lambda _: REDAN_VERSION),
+        Figure("redis_version", Constant(REDIS_VERSION)),
+        Figure("redan_version", Constant(REDAN_VERSION)),
         *_always("00000000", "redis_git_sha1"),
         *_always(0, "redis_git_dirty redis_build_id"),
         Figure("redis_mode", lambda r: mode_of(r.node, r.session)),
-        Figure("os", lambda _: f"{platform.system()} {platform.release()} {platform.machine()}"),
-        Figure("arch_bits", lambda _: 64 if sys.maxsize > 1 << 32 else 32),
+        Figure("os", Constant(f"{platform.system()} {platform.release()} {platform.machine()}")),
+        Figure("arch_bits", Constant(64)),
         *_always("POSIX clock_gettime", "monotonic_clock"),
         *_always("epoll", "multiplexing_api"),
-        Figure("python_version", lambda _: platform.python_version()),
+        Figure("python_version", Constant(platform.python_version())),
         Figure("redan_grpc_server", lambda r: r.node.grpc_server),
         Figure("process_id", lambda _: os.getpid()),
         *_always("no", "process_supervised"),
@@ -116,7 +126,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                "redan_start_time_seconds", "When the node started, since the epoch."),
         *_always(10, "hz configured_hz"),
         Figure("lru_clock", lambda r: int(r.now_s) & 0xFFFFFF),
-        Figure("executable", lambda _: sys.executable),
+        Figure("executable", Constant(sys.executable)),
         *_always("", "config_file"),
         *_always(0, "io_threads_active"),
         Figure("listener0", lambda r: "name=tcp," + "".join(f"bind={host}," for host in r.config.resp_addr.hosts)
@@ -126,11 +136,11 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
     "Clients": [
         Figure("connected_clients", lambda r: len(r.node.sessions),
                "redan_connected_clients", "Open Redis connections and gRPC pipelines."),
-        Figure("cluster_connections", lambda r: r.stats.peers.streams),
+        Figure("cluster_connections", lambda r: r.peer_traffic.streams),
         Figure("maxclients", lambda r: r.config.maxclients,
                "redan_clients_max", "Maximum number of Redis connections (maxclients)."),
-        Figure("client_recent_max_input_buffer", lambda r: max((received for received, _ in r.buffers), default=0)),
-        Figure("client_recent_max_output_buffer", lambda r: max((unsent for _, unsent in r.buffers), default=0)),
+        Figure("client_recent_max_input_buffer", lambda r: r.footprint.input_bytes_max),
+        Figure("client_recent_max_output_buffer", lambda r: r.footprint.output_bytes_max),
         Figure("blocked_clients", lambda r: r.node.blocked_clients),
         LabeledFigure("", "reason", lambda r: r.node.hold_statistics(), {
             "clients": ("redan_held_clients", "Clients whose next commands wait, by the reason."),
@@ -138,10 +148,10 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         }),
         Figure("", lambda r: r.node.index_backlog_ms() / 1000,
                "redan_index_lag_seconds", "Estimated work that the index which is furthest behind has left."),
-        Figure("tracking_clients", lambda r: sum(each.tracking is not None for each in r.node.sessions.values())),
+        Figure("tracking_clients", lambda r: sum([each.tracking is not None for each in r.node.sessions.values()])),
         Figure("clients_in_timeout_table", lambda r: r.node.timed_clients),
-        Figure("total_blocking_keys", lambda r: r.node.count_blocking_keys()[0]),
-        Figure("total_blocking_keys_on_nokey", lambda r: r.node.count_blocking_keys()[1]),
+        Figure("total_blocking_keys", lambda r: r.blocking_keys[0]),
+        Figure("total_blocking_keys_on_nokey", lambda r: r.blocking_keys[1]),
     ],
     "Memory": [
         *_sized("used_memory", lambda r: r.used_bytes,
@@ -158,15 +168,15 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("allocator_active", lambda r: r.resident_bytes),
         Figure("allocator_resident", lambda r: r.resident_bytes),
         *_sized("total_system_memory", lambda r: r.node.budget.machine_bytes),
-        *_sized("used_memory_lua", lambda r: r.node.lua_bytes()),
-        Figure("used_memory_vm_eval", lambda r: r.node.lua_bytes()),
+        *_sized("used_memory_lua", lambda r: r.lua_bytes),
+        Figure("used_memory_vm_eval", lambda r: r.lua_bytes),
         Figure("used_memory_scripts_eval", lambda r: r.scripts.bytes_used),
         Figure("number_of_cached_scripts", lambda r: len(r.scripts)),
         Figure("number_of_functions", lambda r: r.libraries.function_count),
         Figure("number_of_libraries", lambda r: len(r.libraries)),
         # Functions share the Lua state of scripts, which is counted once so that the total is the sum.
         *_always(0, "used_memory_vm_functions"),
-        *_sized("used_memory_vm_total", lambda r: r.node.lua_bytes()),
+        *_sized("used_memory_vm_total", lambda r: r.lua_bytes),
         Figure("used_memory_functions", lambda r: r.libraries.bytes_used),
         *_sized("used_memory_scripts", lambda r: r.scripts.bytes_used + r.libraries.bytes_used),
         *_sized("maxmemory", lambda r: r.node.budget.maxmemory, "redan_memory_max_bytes",
@@ -184,7 +194,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("mem_not_counted_for_evict", lambda r: r.client_bytes),
         *_always(0, "mem_replication_backlog mem_total_replication_buffers mem_clients_slaves"),
         Figure("mem_clients_normal", lambda r: r.client_bytes),
-        Figure("mem_cluster_links", lambda r: r.stats.peers.queued_bytes),
+        Figure("mem_cluster_links", lambda r: r.peer_traffic.queued_bytes),
         Figure("mem_aof_buffer", lambda r: r.node.consensus.bytes_pending),
         *_always("pymalloc", "mem_allocator"),
         *_always(0, "active_defrag_running"),
@@ -258,8 +268,8 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                "redan_network_receive_bytes_total", "Bytes received from Redis clients, not over gRPC or HTTP."),
         Figure("total_net_output_bytes", lambda r: r.stats.net_output_bytes,
                "redan_network_transmit_bytes_total", "Bytes sent to Redis clients, not over gRPC or HTTP."),
-        Figure("total_net_repl_input_bytes", lambda r: r.stats.peers.received_bytes),
-        Figure("total_net_repl_output_bytes", lambda r: r.stats.peers.sent_bytes),
+        Figure("total_net_repl_input_bytes", lambda r: r.peer_traffic.received_bytes),
+        Figure("total_net_repl_output_bytes", lambda r: r.peer_traffic.sent_bytes),
         Figure("instantaneous_input_kbps", lambda r: r.stats.input_rate.per_second / 1024),
         Figure("instantaneous_output_kbps", lambda r: r.stats.output_rate.per_second / 1024),
         Figure("instantaneous_input_repl_kbps", lambda r: r.stats.peer_input_rate.per_second / 1024),
@@ -268,7 +278,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
                "redan_connections_rejected_total", "Connections refused at maxclients or by protected mode."),
         Figure("client_output_buffer_limit_disconnections", lambda r: r.stats.subscribers_closed,
                "redan_subscribers_closed_total", "Clients disconnected for exceeding the output buffer limit."),
-        Figure("sync_full", lambda r: r.stats.peers.snapshots_sent),
+        Figure("sync_full", lambda r: r.peer_traffic.snapshots_sent),
         *_always(0, "sync_partial_ok sync_partial_err"),
         Figure("expired_subkeys", lambda r: r.context.expired_fields,
                "redan_expired_fields_total", "Hash fields removed because they had expired."),
@@ -302,9 +312,9 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         *_always(0, "migrate_cached_sockets slave_expires_tracked_keys active_defrag_hits active_defrag_misses"),
         *_always(0, "active_defrag_key_hits active_defrag_key_misses total_active_defrag_time"),
         *_always(0, "current_active_defrag_time"),
-        Figure("tracking_total_keys", lambda r: r.node.count_tracked()[0]),
-        Figure("tracking_total_items", lambda r: r.node.count_tracked()[1]),
-        Figure("tracking_total_prefixes", lambda r: r.node.count_tracked()[2]),
+        Figure("tracking_total_keys", lambda r: r.tracked[0]),
+        Figure("tracking_total_items", lambda r: r.tracked[1]),
+        Figure("tracking_total_prefixes", lambda r: r.tracked[2]),
         *_always(0, "unexpected_error_replies"),
         Figure("total_error_replies", lambda r: r.stats.error_replies),
         *_always(0, "dump_payload_sanitizations"),
@@ -312,10 +322,10 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
         Figure("total_writes_processed", lambda r: r.stats.writes),
         *_always(0, "io_threaded_reads_processed io_threaded_writes_processed reply_buffer_shrinks"),
         *_always(0, "reply_buffer_expands"),
-        Figure("eventloop_cycles", lambda r: r.stats.loop_totals[0]),
-        Figure("eventloop_duration_sum", lambda r: r.stats.loop_totals[1] // 1000),
+        Figure("eventloop_cycles", lambda r: r.stats.since_reset(r.loop_counts)[0]),
+        Figure("eventloop_duration_sum", lambda r: r.stats.since_reset(r.loop_counts)[1] // 1000),
         Figure("eventloop_duration_cmd_sum",
-               lambda r: sum(counted.nanoseconds for counted in r.stats.commands.values()) // 1000),
+               lambda r: sum([counted.nanoseconds for counted in r.stats.commands.values()]) // 1000),
         Figure("instantaneous_eventloop_cycles_per_sec", lambda r: int(r.stats.turns_rate.per_second)),
         Figure("instantaneous_eventloop_duration_usec", lambda r: int(r.stats.microseconds_a_turn)),
         Figure("acl_access_denied_auth", lambda r: r.node.permissions.log.counts[AUTH],
@@ -334,9 +344,9 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
     # The offset is the position in the log. A node that is removed or cut off says what a replica without a
     # master says, so that a client which looks for a writable node goes elsewhere.
     "Replication": [
-        Figure("role", lambda r: "master" if r.node.group.is_master else "slave"),
+        Figure("role", lambda r: "master" if r.is_master else "slave"),
         *(
-            Figure(field, lambda r, value=value: None if r.node.group.is_master else value)  # type: ignore[misc]
+            Figure(field, lambda r, value=value: None if r.is_master else value)  # type: ignore[misc]
             for field, value in {"master_host": "", "master_port": 0, "master_link_status": "down",
                                  "master_last_io_seconds_ago": -1, "master_sync_in_progress": 0,
                                  "slave_read_only": 1}.items()

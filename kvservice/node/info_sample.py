@@ -6,18 +6,21 @@ for the interpreter, the program and the buffers.
 
 from __future__ import annotations
 
+import resource
 import time
-from collections.abc import Mapping
-from functools import cached_property
+from collections.abc import Callable, Mapping
+from functools import lru_cache
 from itertools import islice
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.lazy_free import waiting_bytes, waiting_keys
 from kvservice.node.cluster_shape import replicas_of
+from kvservice.node.footprint import Footprint, footprint_of
 from kvservice.node.shard_summary import ShardsSummary, ShardSummary, summary_of
 from kvservice.observability.latency_buckets import percentiles_us
-from kvservice.protocol.session import SESSION_BYTES, Session
+from kvservice.observability.stats import PeerTraffic
+from kvservice.protocol.session import Session
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.scripts import Scripts
@@ -25,6 +28,7 @@ from kvservice.state_machine.tables.subscriptions import Subscriptions
 from persistence.portable import resident_bytes
 
 if TYPE_CHECKING:
+    from kvservice.node.components import MemberView
     from kvservice.node.this_node import ThisNode
 
 Value: TypeAlias = int | float | str | None
@@ -33,6 +37,20 @@ Parts: TypeAlias = Mapping[str, Value]
 
 TTL_SAMPLES: Final = 64
 """avg_ttl is the mean of this many keys. Some tools call INFO every second, so it must not scan all keys."""
+
+
+Result = TypeVar("Result")
+
+
+class _Once(Generic[Result]):
+    """A cached property without the lock that Python 3.11 takes, which costs more than most of these values."""
+
+    def __init__(self, compute: Callable[[Any], Result]) -> None:
+        self._compute, self._name = compute, compute.__name__
+
+    def __get__(self, reading: object, _owner: type) -> Result:
+        value = reading.__dict__[self._name] = self._compute(reading)
+        return value
 
 
 class Reading:
@@ -54,75 +72,122 @@ class Reading:
         self.now_s = time.time()
         self.now_ms = max(node.consensus.now_ms, self.context.clock.stamp_ms)
         self.uptime_s = max(0, int(self.now_s - node.started_s))
+        self._usages: dict[int, resource.struct_rusage] = {}
 
-    @cached_property
+    def usage(self, who: int) -> resource.struct_rusage:
+        """Return what ``getrusage`` says."""
+        usage = self._usages.get(who)
+        if usage is None:
+            usage = self._usages[who] = resource.getrusage(who)
+        return usage
+
+    @_Once
+    def blocking_keys(self) -> tuple[int, int]:
+        """See ``ThisNode.count_blocking_keys``."""
+        return self.node.count_blocking_keys()
+
+    @_Once
+    def tracked(self) -> tuple[int, int, int]:
+        """See ``ThisNode.count_tracked``."""
+        return self.node.count_tracked()
+
+    @_Once
+    def lua_bytes(self) -> int:
+        """Memory of the Lua state."""
+        return self.node.lua_bytes()
+
+    @_Once
+    def filled_databases(self) -> list[Database]:
+        """The databases that have keys."""
+        return [database for database in self.databases if database.key_count]
+
+    @_Once
     def shards(self) -> ShardsSummary | None:
         """The shards; None if the cluster is not prepared for them."""
         return summary_of(self.node.shard_map)
 
-    @cached_property
+    @_Once
     def own_shard(self) -> ShardSummary | None:
         """The shard of this node."""
         shards = self.shards
         return next((each for each in shards.shards if each.number == shards.own), None) if shards else None
 
-    @cached_property
+    @_Once
     def used_bytes(self) -> int:
         """Memory of the keyspace."""
         return self.node.machine.memory.used_bytes
 
-    @cached_property
+    @_Once
     def peak_bytes(self) -> int:
         """The highest value that ``used_bytes`` has had."""
         return max(self.used_bytes, self.stats.peak_memory_bytes)
 
-    @cached_property
+    @_Once
     def dataset_bytes(self) -> int:
         """Memory of keys, values and expiry times, without the dicts that hold them."""
-        return min(self.used_bytes, sum(database.bytes_used for database in self.databases))
+        return min(self.used_bytes, sum([database.bytes_used for database in self.databases]))
 
-    @cached_property
+    @_Once
+    def loop_counts(self) -> tuple[int, int]:
+        """See ``Stats.loop_counts``."""
+        return self.stats.loop_counts()
+
+    @_Once
+    def peer_traffic(self) -> PeerTraffic:
+        """See ``Stats.peers``."""
+        return self.stats.peers
+
+    @_Once
+    def is_master(self) -> bool:
+        """Whether clients that look for a writable node should use this one."""
+        return self.node.group.is_master
+
+    @_Once
+    def footprint(self) -> Footprint:
+        """Measured once in a turn, because it visits every client, and many clients send INFO when they reconnect."""
+        node, turn = self.node, self.loop_counts[0]
+        sessions, last = node.sessions.values(), node.last_footprint
+        if last is None or not turn or last.turn != turn or last.clients != len(sessions):
+            last = node.last_footprint = footprint_of(turn, sessions, resident_bytes())
+        return last
+
+    @property
     def resident_bytes(self) -> int:
         """Memory of this process that is in RAM."""
-        return resident_bytes()
+        return self.footprint.resident_bytes
 
-    @cached_property
-    def buffers(self) -> list[tuple[int, int]]:
-        """The sizes of each client's input and output buffer, in bytes."""
-        return [(session.input_bytes, session.output_buffer_bytes) for session in self.node.sessions.values()]
-
-    @cached_property
+    @property
     def client_bytes(self) -> int:
         """Memory of all clients."""
-        return SESSION_BYTES * len(self.buffers) + sum(map(sum, self.buffers))
+        return self.footprint.client_bytes
 
-    @cached_property
+    @_Once
     def key_count(self) -> int:
         """Keys of all databases."""
-        return sum(database.key_count for database in self.databases)
+        return sum([database.key_count for database in self.filled_databases])
 
-    @cached_property
+    @_Once
     def keys_to_free(self) -> int:
         """Keys that FLUSHALL dropped and lazy free has not freed yet."""
         return waiting_keys(self.databases)
 
-    @cached_property
+    @_Once
     def bytes_to_free(self) -> int:
         """An estimate of the memory that lazy free has not freed yet."""
         return waiting_bytes(self.databases)
 
-    @cached_property
+    @_Once
     def keys_to_save(self) -> int:
         """Keys that the running snapshot has to save; 0 if none is running."""
         return self.key_count if self.node.snapshots.in_progress else 0
 
-    @cached_property
+    @_Once
     def needed_bytes(self) -> int:
         """The memory that the process should need: the program, the keyspace, buffers, and what waits to be freed."""
         waiting = self.node.consensus.bytes_pending + self.bytes_to_free
         return self.stats.startup_bytes + self.used_bytes + self.client_bytes + waiting
 
-    @property
+    @_Once
     def fragmentation(self) -> float:
         """Resident memory divided by ``needed_bytes``; near 1 unless freed memory is fragmented or kept."""
         return ratio(self.resident_bytes, self.needed_bytes)
@@ -135,12 +200,12 @@ class Reading:
     @property
     def stale_percentage(self) -> float:
         """The percentage of the keys with a TTL that have expired and are not removed yet."""
-        return 100 * ratio(self.expired_keys_stored, sum(database.expiry_count for database in self.databases))
+        return 100 * ratio(self.expired_keys_stored, sum([db.expiry_count for db in self.filled_databases]))
 
-    @cached_property
+    @_Once
     def expired_keys_stored(self) -> int:
         """An estimate of the keys that have expired and are not removed yet."""
-        return sum(database.expiry.count_due(database.clock.due_by(self.now_ms)) for database in self.databases)
+        return sum([db.expiry.count_due(db.clock.due_by(self.now_ms)) for db in self.filled_databases])
 
     # -- once for each label -----------------------------------------------------------------------------------------
 
@@ -157,13 +222,14 @@ class Reading:
             for number, ((host, port), offset, is_loading) in enumerate(replicas_of(self.node, self.session))
         }
 
+    @_Once
+    def _members(self) -> list[MemberView]:
+        return self.node.group.members()
+
     def members(self, *, is_voter: bool) -> str:
         """Return the names of the voters or learners, without this node if it was removed: its log may not say so."""
-        group = self.node.group
-        removed = self.config.name if group.is_removed else None
-        return ",".join(
-            member.name for member in group.members() if member.is_voter == is_voter and member.name != removed
-        )
+        removed = self.config.name if self.node.group.is_removed else None
+        return ",".join([each.name for each in self._members if each.is_voter == is_voter and each.name != removed])
 
     def count_members(self, *, is_voter: bool) -> int:
         """Return the number of voters or of learners."""
@@ -225,19 +291,19 @@ class Reading:
                 "avg_ttl": average_ttl_ms(database, self.now_ms),
                 "subexpiry": len(database.expiring_hashes),
             }
-            for database in self.databases
-            if database.key_count
+            for database in self.filled_databases
         }
 
 
 def average_ttl_ms(database: Database, now_ms: int) -> int:
     """Return the mean remaining TTL in ms of a sample of the keys that have one."""
-    left_ms: list[int] = []
-    for expiries in database.expires:
-        if expiries:
-            left_ms += [max(0, expiry_ms - now_ms) for expiry_ms in islice(expiries.values(), TTL_SAMPLES)]
-            if len(left_ms) >= TTL_SAMPLES:
-                break
+    times_ms: list[int] = []
+    wanted = min(database.expiry_count, TTL_SAMPLES)
+    for expiries in filter(None, database.expires) if wanted else ():
+        times_ms += islice(expiries.values(), TTL_SAMPLES)
+        if len(times_ms) >= wanted:
+            break
+    left_ms = [time_ms - now_ms if time_ms > now_ms else 0 for time_ms in times_ms]
     return sum(left_ms) // len(left_ms) if left_ms else 0
 
 
@@ -251,6 +317,7 @@ def percent(part: float, whole: float) -> str:
     return f"{100 * ratio(part, whole):.2f}%"
 
 
+@lru_cache(64)
 def human_size(size: int) -> str:
     """Return a number of bytes as INFO's ``…_human`` fields print it."""
     amount = float(size)

@@ -31,6 +31,7 @@ from kvservice.node.components import (
     SnapshotsPort,
 )
 from kvservice.node.disk_state import DiskState
+from kvservice.node.footprint import Footprint
 from kvservice.node.memory_budget import MemoryBudget
 from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, SettingOverrides
 from kvservice.node.shard_map import Report, ShardMap
@@ -85,6 +86,8 @@ class ThisNode:
         users = machine.context.tables.of(UserTable)
         self.permissions = Permissions(config, table, users, self.open_sessions, self._describe_denied)
         """The ACL users."""
+        self.last_footprint: Footprint | None = None
+        """What INFO has measured last."""
         self.started_s = time()
         """When the node started, in seconds since the epoch."""
         self.run_id = token_hex(20)
@@ -231,7 +234,9 @@ class ThisNode:
         return sum(awaited.is_timed for awaited in self._awaited())
 
     def _awaited(self) -> list[Pending]:
-        return [each.awaited for each in self.clients() if each.awaited is not None]
+        return [
+            each.awaited for each in self.open_sessions() if each.awaited is not None and each.kind is not Kind.PROXY
+        ]
 
     async def take_snapshot(self) -> None:
         """Write a snapshot and wait until it is on disk. Raises RedanError."""

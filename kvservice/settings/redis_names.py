@@ -113,9 +113,9 @@ _PARAMETERS: Final = (
 REDIS_SETTINGS: Final[Mapping[str, RedisSetting]] = {row.name: row for row in _PARAMETERS}
 
 
-def redis_settings(config: Config) -> dict[str, str]:
-    """Return every Redis parameter that maps to a setting, with its value formatted as in Redis."""
-    return {row.name: row.write(config) for row in _PARAMETERS}
+def redis_settings(config: Config, wanted: set[str] | None = None) -> dict[str, str]:
+    """Return the wanted Redis parameters that map to a setting, by default all, with values formatted as in Redis."""
+    return {row.name: row.write(config) for row in _PARAMETERS if wanted is None or row.name in wanted}
 
 
 def change_redis_settings(config: Config, pairs: Sequence[tuple[str, str]]) -> frozenset[str]:

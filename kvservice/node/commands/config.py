@@ -30,7 +30,7 @@ from kvservice.node.ports import ServerCall
 from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, SENT_TO_PEERS, stored_value
 from kvservice.node.shared_password import check_own_password, is_new_password, shares_password, shown_password
 from kvservice.node.this_node import ThisNode
-from kvservice.protocol.glob import matcher
+from kvservice.protocol.glob import is_literal, matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
@@ -74,10 +74,11 @@ command.container("config", "Commands about settings.", HELP, since="2.0.0")
 @command("config|get parameter(parameter)+", _ADMIN, since="2.0.0", complexity=_OF_SETTINGS)
 def get(call: ServerCall, args: Args) -> Reply:
     """Returns settings by name or pattern."""
-    values = current_settings(call.node, call.session)
+    names = [pattern.lower().decode("utf-8", "surrogateescape") for pattern in args[2:]]
+    has_patterns = not all(map(is_literal, args[2:]))
+    values = _current_settings(call.node, call.session, None if has_patterns else {*map(OLD_NAMES.get, names, names)})
     found: dict[Reply, Reply] = {}
-    for pattern in args[2:]:
-        lowered = pattern.lower().decode("utf-8", "surrogateescape")
+    for pattern, lowered in zip(args[2:], names, strict=True):
         if lowered in values:
             found[pattern] = _encode(values[lowered])  # in the client's spelling, under which it looks it up
             continue
@@ -90,18 +91,19 @@ def _encode(value: str) -> bytes:
     return value.encode("utf-8", "surrogateescape")
 
 
-def current_settings(node: ThisNode, session: Session) -> dict[str, str]:
-    """Return every name that CONFIG GET knows, with its value as Redis prints it."""
+def _current_settings(node: ThisNode, session: Session, wanted: set[str] | None) -> dict[str, str]:
+    """Return the names that CONFIG GET knows, with their values as Redis prints them: all, or at least the wanted."""
     percentiles = " ".join(f"{percentile:g}" for percentile in node.stats.percentiles)
     decided = node.decided_settings()
     shared = {name: decided.get(name, default) for name, default in REPLICATED_ONLY.items()}
     shared[NOTIFY] = shown(shared[NOTIFY])
     shared[DEFAULT_SCORER] = default_scorer(decided, node.machine.level)
-    values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config)}
-    values[REQUIREPASS] = shown_password(node)
+    values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config, wanted)}
+    if wanted is None or REQUIREPASS in wanted:
+        values[REQUIREPASS] = shown_password(node)
     values["maxmemory"] = str(node.budget.maxmemory)
     values["cluster-enabled"] = format_switch(is_clustered(node, session))
-    return values | {old: values[name] for old, name in OLD_NAMES.items()}
+    return values | {old: values[name] for old, name in OLD_NAMES.items() if name in values}
 
 
 class _Wanted:

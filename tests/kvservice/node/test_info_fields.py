@@ -64,6 +64,16 @@ def test_memory_fragmentation_ratio_accounts_for_startup_memory(
     assert fields["mem_fragmentation_bytes"] == resident - used - 70 * MB
 
 
+def test_memory_of_the_process_is_measured_once_in_each_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    node, sizes = FakeThisNode(), iter([1, 2, 3, 4])
+    monkeypatch.setattr(info_sample, "resident_bytes", lambda: next(sizes))
+    seen = []
+    for turn in (7, 7, 8, 0, 0):
+        node.stats.loop_counts = lambda turn=turn: (turn, 0)
+        seen.append(info_sample.Reading(node).resident_bytes)
+    assert seen == [1, 1, 2, 3, 4]
+
+
 def test_info_fields_can_be_serialized_as_typed_json() -> None:
     now = info_sample.Reading(FakeThisNode())
     sections = json.loads(json.dumps({section: dict(section_fields(section, now)) for section in FIGURES}))
