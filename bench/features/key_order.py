@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 import gc
 from collections.abc import Callable, Iterator
-from functools import partial
+from itertools import chain
 from random import Random
 from statistics import median
 from sys import getsizeof
@@ -51,15 +51,17 @@ def main() -> None:
     count, rng = parser.parse_args().keys, Random(1)
     keys, new = ([b"user:%016x" % rng.getrandbits(60) for _ in range(each)] for each in (count, count // 10))
     db = Database(0, Clock())
-    set_all = partial(fast_path.set_all, db)
-    delete_all = partial(fast_path.delete_all, db)
-    set_all([[b"SET", key, b"v"] for key in keys])
+
+    def set_all(pairs: list[tuple[bytes, bytes]]) -> None:
+        fast_path.set_all(db, [*chain.from_iterable(pairs)])
+
+    set_all([(key, b"v") for key in keys])
 
     def changes() -> list[Cell]:
         return [
-            microseconds(set_all, [[b"SET", key, b"v"] for key in new]),
-            microseconds(set_all, [[b"SET", key, b"w"] for key in keys[: len(new)]]),
-            microseconds(delete_all, new),
+            microseconds(set_all, [(key, b"v") for key in new]),
+            microseconds(set_all, [(key, b"w") for key in keys[: len(new)]]),
+            microseconds(lambda gone: [*map(db.delete, gone)], new),
         ]
 
     without: list[Cell] = ["without", *changes(), None, None]

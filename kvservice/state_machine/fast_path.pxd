@@ -48,10 +48,8 @@ cdef class FastPath:
     cdef bint _read_atomically(self, const Command* whole, int protocol) except -1
     cdef const char* _run_inside(self, const Command* whole, int protocol) except NULL
     cdef const char* store(self, const char* at, const char* end) except NULL
-    cdef void _ask_for_tables(self, const unsigned* slots, Py_ssize_t count) noexcept
     cdef int _take_lists(self) except -1
     cdef bint _is_watched(self, object key) except -1
-    cdef bint _delete(self, unsigned slot, object key) except -1
     cdef int _follow_use(self, long long wall_clock_ms) except -1
     cdef int _gets(self, const Command* commands, const unsigned* slots, int count, Buffer* out, int protocol) except -1
     cdef bint _put_value(self, PyObject* found, Buffer* out, int protocol) except -1

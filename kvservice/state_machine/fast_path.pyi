@@ -1,22 +1,13 @@
 """Loops over the keys of a database, and the replay of log entries. The .pxd file has what the front uses."""
 
-from collections.abc import Callable, Sequence
-from typing import TypeVar
+from collections.abc import Callable
 
 from kvservice.keyspace.database import Database
 from kvservice.protocol.table import Args
 from kvservice.state_machine.machine import Machine
 
-_Command = TypeVar("_Command", bound=Sequence[bytes])
-
-def slot_of(key: bytes) -> int:
-    """Return the hash slot of a key."""
-
-def set_all(db: Database, commands: list[_Command]) -> None:
-    """Store the value of each ``SET key value``, in order. It checks no slots, and takes no stand-in of a database."""
-
-def delete_all(db: Database, keys: list[bytes]) -> int:
-    """Remove keys, as ``Database.delete_all`` does; return how many were live."""
+def set_all(db: Database, texts: list[bytes]) -> None:
+    """Do what SET does for each key and text, which alternate. It checks no slots, and takes no stand-in."""
 
 class Replayer:
     """Applies the commands of a log entry for which no client waits here."""

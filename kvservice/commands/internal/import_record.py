@@ -153,7 +153,7 @@ def _run_packed(table: CommandTable, ctx: Context, args: Args) -> Reply:
         for name, group in groupby(commands, NAME_OF):
             alike = [*group]
             if name == b"SET" and owns_all_slots and max(map(len, alike)) == 3:
-                fast_path.set_all(ctx.db, alike)
+                fast_path.set_all(ctx.db, [text for args in alike for text in args[1:]])
             else:
                 for index, reply in enumerate(ctx.call_alike(table.by_name[name], alike), done):
                     if isinstance(reply, ErrorReply):

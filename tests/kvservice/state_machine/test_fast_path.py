@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from binascii import crc_hqx
 
 import pytest
 
@@ -57,6 +58,10 @@ def set_each(db: Database, commands: list[list[bytes]]) -> None:
         db.set(key, compact(text))
 
 
+def set_all(db: Database, commands: list[list[bytes]]) -> None:
+    fast_path.set_all(db, [text for args in commands for text in args[1:]])
+
+
 def accounts(db: Database) -> tuple[object, ...]:
     return db.key_count, db.bytes_used, db.expiry_count, sorted(db.large_slots), db.expires
 
@@ -89,7 +94,7 @@ def test_set_commands_leave_same_data_and_counters_in_c_extension_and_python(see
         if way == "replay":
             machine.replay(encode_commands(commands))
         else:
-            fast_path.set_all(ours, commands)
+            set_all(ours, commands)
         set_each(general, commands)
         assert accounts(ours) == accounts(general)
         if turn % 3 == 0:
@@ -100,7 +105,7 @@ def test_set_commands_leave_same_data_and_counters_in_c_extension_and_python(see
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(sized(1, 3)))
-def test_deletes_leave_same_data_counters_and_ttls_in_c_extension_and_python(seed: int) -> None:
+def test_sets_of_keys_with_ttls_leave_same_data_counters_and_ttls_in_c_extension_and_python(seed: int) -> None:
     rng = random.Random(seed)
     clock = Clock()
     clock.now_ms = clock.stamp_ms = 1000
@@ -117,9 +122,9 @@ def test_deletes_leave_same_data_counters_and_ttls_in_c_extension_and_python(see
             db.put(b"k1", bytearray(b"grown"))
         keys = [some_key(rng) for _ in range(rng.choice([3, 3000]))]
         if turn % 2:
-            assert fast_path.delete_all(ours, keys) == general.delete_all(keys)
+            assert [*map(ours.delete, keys)] == [*map(general.delete, keys)]
         else:
-            fast_path.set_all(ours, [[b"SET", key, b"x"] for key in keys])
+            set_all(ours, [[b"SET", key, b"x"] for key in keys])
             set_each(general, [[b"SET", key, b"x"] for key in keys])
         assert accounts(ours) == accounts(general)
         assert ours.changes == general.changes
@@ -149,15 +154,16 @@ def test_writes_in_c_extension_notify_watcher_only_for_watched_keys_and_prefixes
     db.set(b"{t}first", b"v")
     db.saver = db.watches = watch = Watch()
     keys = [b"{t}watched", b"{t}watched too", b"{t}under:1", b"{t}under", b"{t}other"]
-    fast_path.set_all(db, [[b"SET", key, b"v"] for key in keys])
+    set_all(db, [[b"SET", key, b"v"] for key in keys])
     assert watch.told == {b"{t}watched", b"{t}under:1"}
     watch.told.clear()
-    assert fast_path.delete_all(db, keys) == len(keys)
+    assert all(map(db.delete, keys))
     assert watch.told == {b"{t}watched", b"{t}under:1"}
 
 
-def test_compiled_slot_hash_matches_that_of_the_keyspace() -> None:
+def test_slot_is_the_crc16_of_the_hash_tag_or_else_of_the_key() -> None:
     rng = random.Random(2)
     for _ in range(2000):
         key = bytes(rng.choices(b"ab{}\0\xff", k=rng.randrange(12)))
-        assert fast_path.slot_of(key) == slot_of(key)
+        tag, closing, _rest = key.partition(b"{")[2].partition(b"}")
+        assert slot_of(key) == crc_hqx(tag if tag and closing else key, 0) % 16384
