@@ -16,4 +16,7 @@ def key_in_slot(slot: int) -> bytes:
     """Return a key that hashes to a slot."""
 
 def prefetch_keys(values: list[Any], expires: list[Any], keys: Sequence[bytes], first: int, step: int) -> None:
-    """Load a database's tables for the first 64 of ``keys[first::step]`` into the processor's cache."""
+    """Load the first 64 of ``keys[first::step]``, with their values, into the processor's cache."""
+
+def prefetched_value(values: dict[bytes, Any], key: bytes) -> Any:
+    """Return the value that a prefetch of a key would load, or None. A test checks the layout of dicts with this."""

@@ -6,10 +6,12 @@ Reference: Redis Cluster specification, "Keys hash tags"; the checksum is CRC-16
 
 from cpython.bytes cimport PyBytes_AS_STRING
 from cpython.list cimport PyList_GET_ITEM
+from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint16_t
 from libc.string cimport memchr
 
 from kvservice.keyspace.expiry_times cimport ExpiryTimes
+from kvservice.keyspace.prefetching cimport DictEntry, PyDictObject, likely_entry, prefetch, prefetch_key
 
 SLOTS = 16384
 NO_SLOT = -1
@@ -19,11 +21,6 @@ SLOTS_PER_RANGE = SLOTS // SLOT_RANGES
 cdef tuple OF_BITS = (
     0x9D71, 0x2AC3, 0x5586, 0xAB0C, 0x4639, 0x8C72, 0x08C5, 0x118A, 0x2314, 0x4628, 0x8C50, 0x0881, 0x1102, 0x2204,
 )
-
-cdef extern from *:
-    void prefetch "__builtin_prefetch"(const void* place) noexcept nogil
-    ctypedef struct PyDictObject:
-        void* ma_keys  # the hash table, which is only prefetched here
 
 cdef uint16_t[4][256] _crc16  # of a byte that is followed by 0 to 3 zero bytes
 
@@ -100,11 +97,19 @@ cdef void prefetch_slots(list values, list expires, const unsigned* slots, Py_ss
 
 
 cpdef prefetch_keys(list values, list expires, keys, Py_ssize_t first, Py_ssize_t step):
-    """Do what ``prefetch_slots`` does for the first ``PREFETCHED_MAX`` of ``keys[first::step]``."""
+    """Prefetch the first ``PREFETCHED_MAX`` of ``keys[first::step]``, with their tables and values."""
     cdef unsigned[PREFETCHED_MAX] slots
-    cdef Py_ssize_t count = 0, end = len(keys)
-    while first < end and count < PREFETCHED_MAX:
-        slots[count] = slot_of(keys[first])
-        count += 1
-        first += step
+    cdef Py_ssize_t at, count = min(<Py_ssize_t>PREFETCHED_MAX, (len(keys) - first + step - 1) // step)
+    cdef bytes key
+    for at in range(count):
+        slots[at] = slot_of(keys[first + at * step])
     prefetch_slots(values, expires, slots, count)
+    for at in range(count):
+        key = keys[first + at * step]
+        prefetch_key(values, slots[at], PyBytes_AS_STRING(key), len(key))
+
+
+def prefetched_value(dict values not None, bytes key not None):
+    """Return the value that a prefetch of a key would load, or None. A test checks the layout of dicts with this."""
+    cdef const DictEntry* entry = likely_entry(<PyObject*>values, PyBytes_AS_STRING(key), len(key))
+    return None if entry == NULL else <object>entry.value

@@ -5,6 +5,8 @@ cdef enum:
     REPLAYED_ARGUMENTS_MAX = 1024
     # Input between two chances to pause, as in protocol/payload.
     PIECE_BYTES = 16 * 1024
+    PREFETCHED_COMMANDS = 32
+    PREFETCHED_KEY_BYTES_MAX = 256
 
 
 cdef class Replayer:
@@ -29,7 +31,9 @@ cdef class Replayer:
         cdef const char* at = first + start
         cdef const char* end = first + PyBytes_GET_SIZE(payload)
         cdef const char* paused_at = at
+        cdef const char* prefetched_to = at
         cdef const char* stored
+        cdef bytes name = b""
         cdef Command command
         cdef list args
         machine = self._machine
@@ -40,21 +44,28 @@ cdef class Replayer:
         self._calls.until_ns = machine.slice_until_ns
         budget = machine.replies
         left, budget.left = budget.left, -1
+        database = machine.databases[db]
         try:
             while at < end:
                 if at - paused_at >= PIECE_BYTES:
                     paused_at = at
                     pause()
                 if (is_corrected or not db) and cut(at, end, &ANY_SET, &command) == SET:
-                    stored = _store(machine.databases[db], self._owned, at, end)
+                    stored = _store(database, self._owned, at, end)
                     if stored > at:
                         at = stored
                         continue
-                args = _arguments_at(&at, end) if is_corrected else None
+                if not is_corrected:
+                    break
+                if at >= prefetched_to:
+                    prefetched_to = _prefetch_ahead(database, at, end)
+                args = _arguments_at(&at, end, name)
                 if args is None:
                     break
-                if not self._run(machine.databases[db], args):
+                name = args[0]
+                if not self._run(database, args):
                     db = self._run_in_python(db, [args])
+                    database = machine.databases[db]
                     self._owned = self._calls.usable_slots()
         finally:
             budget.left = left
@@ -93,7 +104,7 @@ cdef class Replayer:
         if args[0] not in (b"REDAN.EXEC.GROWING", b"REDAN.EXEC") or len(args) < 2 or args[1]:
             return False
         while at < len(args):
-            after = at + 1 + int(args[at])
+            after = at + 1 + compact(args[at])
             one = args[at + 1 : after]
             known = self._simple(one) if one else None
             if known is None:
@@ -176,23 +187,61 @@ cdef const char* _store(object database, bytearray owned, const char* at, const 
         path.finish()
 
 
-cdef list _arguments_at(const char** place, const char* end):
-    """Parse a command and advance ``place``; None if it is not canonical RESP, or has too many arguments."""
+cdef Py_ssize_t _count_at(const char** place, const char* end) noexcept:
+    """Read the number of a command's arguments and advance ``place``; 0 if it is not canonical, or too large."""
     cdef const char* at = place[0] + 1
-    cdef const char* text
-    cdef Py_ssize_t count = 0, size
-    cdef list args = []
+    cdef Py_ssize_t count = 0
     if place[0][0] != c"*":
-        return None
+        return 0
     while at < end and c"0" <= at[0] <= c"9" and count <= REPLAYED_ARGUMENTS_MAX:
         count = 10 * count + at[0] - c"0"
         at += 1
-    if not 0 < count <= REPLAYED_ARGUMENTS_MAX or end - at < 2 or at[0] != c"\r" or at[1] != c"\n":
+    if count > REPLAYED_ARGUMENTS_MAX or end - at < 2 or at[0] != c"\r" or at[1] != c"\n":
+        return 0
+    place[0] = at + 2
+    return count
+
+
+cdef const char* _prefetch_ahead(object database, const char* at, const char* end) except NULL:
+    """Prefetch the first argument of the next commands, which is usually a key; return where they end."""
+    cdef Command[PREFETCHED_COMMANDS] commands
+    cdef unsigned[PREFETCHED_COMMANDS] slots
+    cdef const char* text
+    cdef Py_ssize_t size, count, position
+    cdef int found = 0
+    for _ in range(PREFETCHED_COMMANDS):
+        count = _count_at(&at, end) if at < end else 0
+        if not count:
+            break
+        for position in range(count):
+            if read_bulk(&at, end, INT64_MAX >> 8, &text, &size) != 1:
+                return end
+            # An import's first argument can have megabytes.
+            if position == 1 and size <= PREFETCHED_KEY_BYTES_MAX:
+                commands[found].kind, commands[found].key, commands[found].key_size = CALL, text, size
+                slots[found] = slot_at(text, size)
+                found += 1
+    _prefetch(database.values, database.expires, commands, slots, found)
+    return at
+
+
+cdef list _arguments_at(const char** place, const char* end, bytes last_name):
+    """Parse a command and advance ``place``; None if it is not canonical RESP, or has too many arguments."""
+    cdef const char* at = place[0]
+    cdef const char* text
+    cdef Py_ssize_t position, size, count = _count_at(&at, end)
+    if not count:
         return None
-    at += 2
-    for _ in range(count):
+    cdef list args = PyList_New(count)
+    for position in range(count):
         if read_bulk(&at, end, INT64_MAX >> 8, &text, &size) != 1:
             return None
-        args.append(PyBytes_FromStringAndSize(text, size))
+        # Commands often come in runs, and the last name's object knows its hash.
+        if not position and size == len(last_name) and memcmp(text, PyBytes_AS_STRING(last_name), size) == 0:
+            argument = last_name
+        else:
+            argument = PyBytes_FromStringAndSize(text, size)
+        Py_INCREF(argument)
+        PyList_SET_ITEM(args, position, argument)
     place[0] = at
     return args

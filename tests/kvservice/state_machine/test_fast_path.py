@@ -9,7 +9,7 @@ import pytest
 
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.listeners import Interest
-from kvservice.keyspace.slots import slot_of
+from kvservice.keyspace.slots import prefetched_value, slot_of
 from kvservice.keyspace.values import compact
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
@@ -167,3 +167,13 @@ def test_slot_is_the_crc16_of_the_hash_tag_or_else_of_the_key() -> None:
         key = bytes(rng.choices(b"ab{}\0\xff", k=rng.randrange(12)))
         tag, closing, _rest = key.partition(b"{")[2].partition(b"}")
         assert slot_of(key) == crc_hqx(tag if tag and closing else key, 0) % 16384
+
+
+@pytest.mark.parametrize("count", [0, 5, 80, 1000, 70_000])
+def test_prefetch_finds_the_values_in_a_dict_of_any_size(count: int) -> None:
+    values = {b"k%d" % number: number for number in range(count)}
+    for number in range(0, count, 3):
+        del values[b"k%d" % number]
+    found = {key: value for number in range(count + 9) if (value := prefetched_value(values, key := b"k%d" % number))}
+    assert found.items() <= values.items()
+    assert len(found) >= len(values) // 2
