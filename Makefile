@@ -60,7 +60,9 @@ LOWEST_TESTS = tests/kvservice tests/replication tests/persistence tests/securit
 	$(patsubst %,tests/system/test_%.py,cluster durability hostile)
 
 # The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
-SANITIZED_TESTS = $(addprefix tests/kvservice/,rdb scripting search/test_random_indexes.py structures protocol/test_bulk_strings.py \
+SANITIZED_TESTS = $(addprefix tests/kvservice/commands/,test_common_commands.py test_differential.py test_scripts.py) \
+	$(addprefix tests/kvservice/,keyspace/test_database.py keyspace/test_expiry_times.py dispatch/slicing/test_speculator.py) \
+	$(addprefix tests/kvservice/,rdb scripting search/test_random_indexes.py structures protocol/test_bulk_strings.py \
 	gateway/test_front_against_general_path.py gateway/test_script_groups.py \
 	grpc/test_changes.py grpc/test_fast_path.py grpc/test_http2.py grpc/test_unauthenticated.py \
 	state_machine/tables/test_sets_with_request_ids.py \

@@ -25,12 +25,7 @@ def _replace_commands(**replacements) -> None:
 
 
 def _run_commands_by_their_functions() -> None:
-    """Keep compiled code from running common commands itself, past a bug. Call it after ``_replace_commands``."""
-    from kvservice.commands import fast_cases
-
-    assert "kvservice.node.commands.registry" not in sys.modules
-    fast_cases.with_fast_cases = lambda spec: spec
-
+    """Keep compiled code from running GET and SET itself, past a bug. Call it after ``_replace_commands``."""
     from kvservice.gateway.connection import Connection
     from kvservice.state_machine.machine import Machine
 

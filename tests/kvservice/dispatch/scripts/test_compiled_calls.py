@@ -29,7 +29,7 @@ from kvservice.state_machine.draft import Draft
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.strategies import EVERY_COMMAND, stores, whole_pool_of
-from tests.kvservice.commands.test_fast_cases import some_command
+from tests.kvservice.commands.test_common_commands import some_command
 from tests.kvservice.state_machine.log_entries import words
 from tests.kvservice.state_machine.test_draft import (
     apply_entry,

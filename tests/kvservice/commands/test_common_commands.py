@@ -1,31 +1,29 @@
-"""The compiled fast paths of commands give the same replies, state and counters as the Python implementations."""
+"""Random calls of the most used commands, with odd arguments, beside Redis and with every kind of listener."""
 
 from __future__ import annotations
 
 import random
-import re
-from pathlib import Path
+import time
 
 import pytest
 
-from kvservice.commands import fast_cases
 from kvservice.commands.base.sliced_reads import LONG_FROM
-from kvservice.commands.fast_cases_compiled import COMMANDS
 from kvservice.keyspace.expiry_times import NEVER_MS
 from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import content_of
-from kvservice.node.commands.registry import GROUPS, TABLE
+from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.name_indexes import PrefixIndex
-from kvservice.protocol.table import CommandTable
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.structures import COLLECTIONS
 from tests.harness.inprocess import InProcess
+from tests.harness.oracle import Oracle
 from tests.harness.sizes import sized
+from tests.kvservice.commands.comparison import alike
 
-GENERAL = CommandTable(spec for group in GROUPS for spec in group.specs.values())
 ODD = b"0 -1 007 +5 1.5 -0 1e3 nan inf x NX 9223372036854775807 -9223372036854775808 9007199254740993".split()
 FORMS = {
     "string": [
@@ -79,8 +77,11 @@ class Listener:
     def save_before(self, slot, _key):
         pass
 
+    def wants(self, key):
+        return key in self.interest.keys[0] or key.startswith(b"{zset}1")
+
     def changed(self, _index, key):
-        if key in self.interest.keys[0] or key.startswith(b"{zset}1"):
+        if self.wants(key):
             self.changed_keys.add(key)
 
     expired_removed = changed
@@ -108,7 +109,7 @@ class Listener:
         db.remove(slot, key)
 
 
-def some_command(rng: random.Random, names: int) -> list[bytes]:
+def some_command(rng: random.Random, names: int, times: tuple[int, ...] = (1, 90, 10**4, 10**7)) -> list[bytes]:
     kind = rng.choice([*FORMS])
     name, *words = rng.choice(OF_ANY_TYPE if rng.random() < 0.06 else FORMS[kind]).split()
     # A string stored at the key of a collection would stay there, and make all later commands on that key fail.
@@ -117,7 +118,7 @@ def some_command(rng: random.Random, names: int) -> list[bytes]:
         "text": lambda: b"v" * rng.choice([0, 3, 3, 3, 3, 3, 40, 70]),
         "name": lambda: b"n%d" % rng.randrange(names) + b"." * (70 * (rng.random() < 0.05)),
         "number": lambda: rng.choice(ODD) if rng.random() < 0.2 else b"%d" % rng.randrange(-9, 9),
-        "time": lambda: rng.choice(ODD) if rng.random() < 0.2 else b"%d" % rng.choice([1, 90, 10**4, 10**7]),
+        "time": lambda: rng.choice(ODD) if rng.random() < 0.2 else b"%d" % rng.choice(times),
         "bound": lambda: rng.choice([rng.choice(ODD_BOUNDS), b"(" + makers["number"](), makers["number"]()]),
         "option": lambda: rng.choice([b"WITHSCORES", b"withscores", b"WithScores", b"WITHSCORE", b"REV", b"LIMIT"]),
     }
@@ -129,7 +130,14 @@ def state_of(world: InProcess, key: bytes) -> tuple[object, ...]:
     value = db.values[slot].get(key)
     content = None if value is None else (type(value), content_of(value), getattr(value, "cost", None))
     accounts = db.changes, db.key_count, db.expiry_count, db.bytes_used, world.context.hits, world.context.misses
-    return content, accounts, list(db.values[slot]), db.expires[slot], world.context.effect
+    return content, db.stored_expiry(slot, key), accounts, set(db.values[slot]), world.context.effect
+
+
+def live_state_of(world: InProcess, key: bytes) -> str:
+    """Return a key's content and expiry time as text; nothing if it is missing or has expired."""
+    db = world.databases[0]
+    value = db.get(key)
+    return "" if value is None else repr((content_of(value), db.expiry_of(key)))
 
 
 def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
@@ -140,42 +148,79 @@ def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
     return due
 
 
+def is_comparable(args: list[bytes]) -> bool:
+    """Leave out what depends on chance or the clock, and the huge numbers that Redis 7.0 treats otherwise."""
+    if args[0].startswith((b"Z", b"LREM")) and any(word.lstrip(b"(") in ODD[-3:] for word in args):
+        return False
+    return args[0] != b"SPOP" and args[-1] != b"GT"
+
+
+def check_accounts(world: InProcess) -> None:
+    db = world.databases[0]
+    items = [item for values in db.values for item in values.items()]
+    expiry_count = sum(len(times) for times in db.expires if times)
+    size = sum(key_cost(key) + cost_of(value) for key, value in items) + EXPIRY_BYTES * expiry_count
+    assert (db.key_count, db.expiry_count, db.bytes_used) == (len(items), expiry_count, size)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(sized(2, 5)))
-def test_commands_in_c_extension_match_python_version_on_random_input(seed: int) -> None:
-    """Odd seeds have a watch and blocked clients; from seed 2 on, collections are tiny; seed 4 has keyspace events."""
+@pytest.mark.parametrize("seed", range(sized(2, 6)))
+def test_random_common_commands_get_same_replies_as_from_redis(oracle: Oracle, seed: int) -> None:
+    """With odd seeds, Redan's collections leave their compact encodings early, which no reply may show."""
+    rng, world = random.Random(seed), InProcess(now_ms=int(time.time() * 1000))
+    if seed % 2:
+        world.context.tables.of(ClusterSettings).change(LOW_LIMITS[:-2])
+    commands = [some_command(rng, 5 if seed % 2 else 300, times=(10**7,)) for _ in range(6000)]
+    commands = [
+        [*args[:2], b"%d-1" % number, *args[3:]] if args[0] == b"XADD" else args
+        for number, args in enumerate(commands, 1)
+        if is_comparable(args)
+    ]
+    expected = oracle.send([[b"FLUSHALL"], *commands])[1:]
+    for args, ours, theirs in zip(commands, world.send(commands), expected, strict=True):
+        assert alike(args, ours, theirs), (args, ours, theirs)
+    check_accounts(world)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(sized(2, 4)))
+def test_listeners_hear_of_every_change_and_do_not_affect_commands(seed: int) -> None:
+    """One database has no listener, one a watch and blocked clients, and one also keyspace events."""
     rng = random.Random(seed)
-    worlds = InProcess(TABLE), InProcess(GENERAL)
-    listeners = Listener(), Listener()
-    for world, listener in zip(worlds, listeners, strict=True):
+    worlds = plain, watched, notified = InProcess(), InProcess(), InProcess()
+    watch, subscriber = Listener(), Listener()
+    for world, listener in (watched, watch), (notified, subscriber):
         db = world.databases[0]
-        if seed % 2:
-            db.saver = db.watches = db.blocked_clients = listener
-        if seed >= 2:
-            world.context.tables.of(ClusterSettings).change(LOW_LIMITS)
-        if seed == 4:
-            db.saver = db.watches = db.notifications = listener
-            world.context.on_event = listener.note
-        world.context.on_miss = listener.note
-    names = set()
-    for _ in range(12_000):
-        command, pause_ms = some_command(rng, 300 if seed < 2 else 5), rng.choice([0, 0, 0, 1, 40])
-        names.add(command[0].decode().lower())
-        outcomes = []
-        for world, listener in zip(worlds, listeners, strict=True):
-            world.pass_ms(pause_ms)
+        db.saver = db.watches = db.blocked_clients = listener
+    notified.databases[0].notifications, notified.context.on_event = subscriber, subscriber.note
+    for world in worlds if seed % 2 else ():
+        world.context.tables.of(ClusterSettings).change(LOW_LIMITS)
+    for _ in range(6000):
+        command, pause_ms = some_command(rng, 5 if seed % 2 else 300), rng.choice([0, 0, 0, 1, 40])
+        keys = TABLE.find(command[0]).keys_of(command)
+        for listener in watch, subscriber:
             listener.changed_keys, listener.filled_keys, listener.events = set(), {}, []
+        for world in worlds:
+            world.pass_ms(pause_ms)
+        before = [live_state_of(plain, key) for key in keys]
+        outcomes = []
+        for world in worlds:
             replies = [world.run(*command)]
-            states = [state_of(world, key) for key in TABLE.find(command[0]).keys_of(command)]
-            notices = listener.changed_keys, list(listener.filled_keys), listener.events
-            outcomes.append((encode_resp2(replies), encode_resp3(replies), states, notices))
-        assert outcomes[0] == outcomes[1], command
-    assert names >= set(COMMANDS)
-    assert deadlines_of(worlds[0]) == deadlines_of(worlds[1])
+            outcomes.append((encode_resp2(replies), encode_resp3(replies), [state_of(world, key) for key in keys]))
+        assert outcomes[0] == outcomes[1] == outcomes[2], command
+        assert watch.filled_keys == subscriber.filled_keys, command
+        for key, old in zip(keys, before, strict=True):
+            if live_state_of(plain, key) != old:
+                assert key in watch.changed_keys or not watch.wants(key), command
+                assert (b"changing", key) in subscriber.events, command
+                assert key in watch.filled_keys or old or type(plain.databases[0].get(key)) not in COLLECTIONS, command
+    for world in worlds:
+        check_accounts(world)
+        assert deadlines_of(world) == deadlines_of(plain)
 
 
 @pytest.mark.parametrize("line", ["HGETALL h", "ZRANGE z 0 -1", "ZREVRANGE z 0 -1", "ZRANGEBYSCORE z 0 1 WITHSCORES"])
-def test_read_in_c_extension_builds_large_reply_in_steps_and_counts_one_keyspace_hit(line: str) -> None:
+def test_read_builds_large_reply_in_steps_and_counts_one_keyspace_hit(line: str) -> None:
     world, args = InProcess(), line.encode().split()
     for number in range(LONG_FROM):
         world.say(f"HSET h {number} v")
@@ -184,7 +229,7 @@ def test_read_in_c_extension_builds_large_reply_in_steps_and_counts_one_keyspace
     assert world.context.hits == 1
 
 
-def test_c_extension_stores_any_key_in_correct_hash_slot() -> None:
+def test_any_key_is_stored_in_its_hash_slot() -> None:
     world, rng = InProcess(), random.Random(0)
     for key in [rng.randbytes(number % 40) for number in range(1000)]:
         world.run(b"INCR", key)
@@ -192,40 +237,21 @@ def test_c_extension_stores_any_key_in_correct_hash_slot() -> None:
 
 
 def test_sadd_of_existing_member_converts_listpack_when_entry_limit_is_zero() -> None:
-    for world in InProcess(TABLE), InProcess(GENERAL):
-        world.say("SADD s a")
-        world.context.tables.of(ClusterSettings).change([b"set-max-listpack-entries", b"0"])
-        assert (world.say("SADD s a"), world.say("OBJECT ENCODING s")) == (0, b"hashtable")
+    world = InProcess()
+    world.say("SADD s a")
+    world.context.tables.of(ClusterSettings).change([b"set-max-listpack-entries", b"0"])
+    assert (world.say("SADD s a"), world.say("OBJECT ENCODING s")) == (0, b"hashtable")
 
 
 @pytest.mark.slow
-def test_overwriting_many_keys_with_same_ttl_gives_same_state_in_c_extension_and_python() -> None:
-    worlds = InProcess(TABLE), InProcess(GENERAL)
-    for world in worlds:
-        for number in range(30_000):
-            world.run(b"SET", b"k%d" % (number % 12_000), number, b"EX", 5000 if number % 7 else 9000)
-    assert state_of(worlds[0], b"k1") == state_of(worlds[1], b"k1")
-    assert worlds[0].databases[0].expires == worlds[1].databases[0].expires
-    assert deadlines_of(worlds[0]) == deadlines_of(worlds[1])
-
-
-def test_common_commands_run_in_c_extension_without_falling_back_to_python() -> None:
-    world = InProcess()
-    long = "x" * 70
-    world.say("XADD x * f v")
-    for line in ("SET s 1 EX 9", "HSET h f v", "RPUSH l a b c", f"SADD t a b {long}", f"ZADD z 1 a 2 b 3 {long}"):
-        world.say(line)
-    for line in (
-        "set s 2 PX 900", "setex s 9 2", "psetex s 900 2", "expire s 9", "pexpire s 900", "incr s", "decr s",
-        "incrby s 2", "decrby s 2", "exists s", "xtrim x MAXLEN ~ 9", "setex s 9 text", "get s", "del s h missing",
-        "unlink l",
-    ):  # fmt: skip
-        run = COMMANDS[line.split()[0]](lambda _context, args: pytest.fail(f"the general function ran {args}"))
-        run(world.context, line.encode().split())
-
-
-def test_declarations_say_which_commands_have_compiled_cases():
-    # Otherwise a change of the Python function would seem to have no effect.
-    note = re.escape("# Compiled code runs the common cases (commands/fast_cases).")
-    sources = "".join(path.read_text(encoding="utf-8") for path in Path(fast_cases.__file__).parent.rglob("*.py"))
-    assert sorted(re.findall(note + r'\n[^"]*"(\w+)', sources)) == sorted(COMMANDS)
+def test_active_expiry_finds_keys_whose_ttls_were_extended_and_shortened() -> None:
+    world, expected = InProcess(), {}
+    for number in range(30_000):
+        key, seconds = b"k%d" % (number % 12_000), 5000 if number % 7 else 9000
+        world.run(b"SET", key, number, b"EX", seconds)
+        expected[key] = world.clock.now_ms + 1000 * seconds
+    db = world.databases[0]
+    first_ms = min(expected.values())
+    assert set(db.expiry.passed(first_ms, 10**6)) == {key for key in expected if expected[key] == first_ms}
+    assert deadlines_of(world) == sorted((time_ms, key) for key, time_ms in expected.items())
+    check_accounts(world)
