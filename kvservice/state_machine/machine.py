@@ -344,7 +344,7 @@ class Machine:
     ) -> list[Reply]:
         """Run commands in order and return their replies. Hot path.
 
-        Only ``SpecTable.call`` and, for scripts, ``Draft._run`` call a command's function too.
+        Only ``_call_nested``, ``SpecTable.call`` and, for scripts, ``Draft._run`` call a command's function too.
         ``context`` is the first argument of the functions. With a ``meter``, the commands are counted and timed.
         Fewer replies than commands mean that the next command has to run with a log entry (``TimestampNeeded``).
         """
@@ -473,12 +473,20 @@ class Machine:
         return self.call(context, spec, [args], Mode.DELEGATED)[0]
 
     def _call_nested(self, args: Args) -> Reply:
-        """Implement ``Context.call``."""
+        """Implement ``Context.call``. Hot path, for every write with a request id."""
+        spec = self.table.by_name.get(args[0])
+        if spec is None or spec.subcommands or not spec.arity_min <= len(args) <= spec.arity_max:
+            try:
+                spec = self.table.spec_for(args)
+            except RequestError as error:
+                return ErrorReply(error)
+        if self.shards.owned is not None or self.imports.is_read_only or self.speculations:
+            return self.call(self.context, spec, [args], NESTED)[0]
+        # No step of ``call`` applies.
         try:
-            spec = self.table.spec_for(args)
-        except RequestError as error:
-            return ErrorReply(error)
-        return self.call(self.context, spec, [args], NESTED)[0]
+            return spec.run(self.context, args)
+        except Exception as error:
+            return self.error_reply(spec, error, NESTED)
 
     def _start_all(self, commands: list[Args]) -> Reply:
         """Implement ``Context.start_all``."""

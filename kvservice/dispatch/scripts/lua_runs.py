@@ -7,8 +7,9 @@ Leaves to the caller: the bounds of a batch, and undoing a command that has rais
 
 from __future__ import annotations
 
-from time import perf_counter_ns
 from typing import Final
+
+import cython
 
 from kvservice.commands.scripting.scripts import FailedAfterWrites, Job, Work
 from kvservice.dispatch.batch import Call
@@ -22,6 +23,7 @@ from kvservice.errors import (
     RedanError,
     forget_frames,
 )
+from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import pause
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -32,6 +34,11 @@ from kvservice.scripting.task import Task
 from kvservice.state_machine.draft import Draft
 from kvservice.state_machine.slot_check import checked_slot
 
+if not cython.compiled:
+    from time import perf_counter_ns as now_ns
+
+PREFETCHED: Final = 16
+"""For so many scripts at a time, the tables of their first keys are loaded into the processor's cache."""
 RUN: Final = Job.RUN
 """A global is faster to look up than a member of an enum."""
 
@@ -59,6 +66,8 @@ class LuaRuns:
         """The script for which ``commands`` is set up. The scheduler resets it after a pause."""
         self.until_ns = 0
         """No slice ends before this time. The scheduler sets it."""
+        self._quick_count = self._quick_ns = 0
+        """The scripts of the running call that are not counted yet, and their time."""
         self._replies_bytes_left = 0
         self._undo_writes = self._undo_replies_bytes = 0
         """The number of writes, and ``_replies_bytes_left``, before the client's command that is running."""
@@ -76,46 +85,44 @@ class LuaRuns:
 
         Those that neither fail nor are slow are counted together, like the commands of a ``CommandBatch``.
         """
-        quick_ns: list[int] = []
+        self._quick_count = self._quick_ns = 0
         try:
-            self._run_each(call, db, spec, scripts, replies, outer_slot, quick_ns)
+            self._run_each(call, db, spec, scripts, replies, outer_slot)
         finally:
-            if quick_ns:
-                spent_ns = sum(quick_ns)
-                call.session.work_ns += spent_ns
-                self._stats.ran(spec, len(quick_ns), spent_ns, (perf_counter_ns() - call.arrived_ns) // 1000)
+            if self._quick_count:
+                call.session.work_ns += self._quick_ns
+                self._stats.ran(spec, self._quick_count, self._quick_ns, (now_ns() - call.arrived_ns) // 1000)
 
-    def _run_each(
-        self, call: Call, db: int, spec: CommandSpec, scripts: list[Args], replies: list[Reply],
-        outer_slot: int | None, quick_ns: list[int],
-    ) -> None:  # fmt: skip
-        """Run the scripts, and add the time of each that is not counted yet to ``quick_ns``.
-
-        A script is looked up, and its flags are checked, only the first time. A wrapper passes one at a time.
-        """
+    def _run_each(  # noqa: C901 - the loop around each script
+        self, call: Call, db: int, spec: CommandSpec, scripts: list[Args], replies: list[Reply], outer_slot: int | None
+    ) -> None:
+        """Run the scripts. Each is looked up, and its flags are checked, only the first time."""
         draft = self._draft
         commands = self.commands
         run_lua, call_from_lua = self._host.run_lua, commands.call
-        context = draft.context
+        context, database = draft.context, draft.context.databases[db]
+        watched_ns = self._meter.watched_ns
         has_shards = self._shards.owned is not None
         seed = self._machine.index << 20
         known: dict[tuple[bytes, bytes], Work] = {}
         work, previous = None, scripts[0]
-        first = len(replies)
-        ended_ns = perf_counter_ns()
-        for args in scripts:
+        ended_ns = now_ns()
+        for at in range(len(scripts)):
+            args = scripts[at]
+            if at % PREFETCHED == 0 and at + 1 < len(scripts):
+                _prefetch(database, scripts[at : at + PREFETCHED])
             written = len(draft.writes)
-            if len(replies) > first:
+            if at:
                 if ended_ns >= self.until_ns:
                     pause()
-                    ended_ns = perf_counter_ns()
+                    ended_ns = now_ns()
                 self._undo_writes, self._undo_replies_bytes = written, self._replies_bytes_left
             slot = self._slot_of(spec, args, outer_slot) if has_shards else None
             if slot is not None and isinstance(slot, ErrorReply):
                 replies.append(slot)
                 continue
             # The previous script may have selected another database.
-            context.db = context.databases[db]
+            context.db = database
             commands.has_written = False
             commands.last_error = None
             try:
@@ -133,7 +140,8 @@ class LuaRuns:
                         self.prepared = work
                     end = 3 + work.key_count
                     its_seed = seed + self.started_count % (1 << 20)
-                    task = Task(work.source, work.function, args[3:end], args[end:], 0, its_seed)
+                    words = args if isinstance(args, list) else list(args)
+                    task = Task(work.source, work.function, words[3:end], words[end:], 0, its_seed)
                     reply = run_lua(task, call_from_lua)
                     if type(reply) is ErrorReply:
                         reply = self._failed(reply, written)
@@ -154,11 +162,12 @@ class LuaRuns:
                 self.running = None
                 self.is_loading = False
             replies.append(self._within_bound(reply))
-            started_ns, ended_ns = ended_ns, perf_counter_ns()
-            if (spent_ns := ended_ns - started_ns) >= self._meter.watched_ns or type(reply) is ErrorReply:
+            started_ns, ended_ns = ended_ns, now_ns()
+            if ended_ns - started_ns >= watched_ns or type(reply) is ErrorReply:
                 self._count(call, spec, args, reply, started_ns)
             else:
-                quick_ns.append(spent_ns)
+                self._quick_count += 1
+                self._quick_ns += ended_ns - started_ns
 
     def _work_of(self, call: Call, spec: CommandSpec, args: Args) -> Work:
         """Find the script or function of a command, and check its flags. Raise RedanError."""
@@ -184,7 +193,7 @@ class LuaRuns:
 
     def _count(self, call: Call, spec: CommandSpec, args: Args, reply: Reply, started_ns: int) -> None:
         """Add a command that has run to the statistics and the slow log. Hot path."""
-        ended_ns = perf_counter_ns()
+        ended_ns = now_ns()
         spent_ns = ended_ns - started_ns
         call.session.work_ns += spent_ns
         self._stats.ran(spec, 1, spent_ns, (ended_ns - call.arrived_ns) // 1000)
@@ -238,3 +247,8 @@ class LuaRuns:
         except RedanError as error:
             return ErrorReply(error)
         return libraries  # type: ignore[return-value]  # not a reply yet
+
+
+def _prefetch(database: Database, scripts: list[Args]) -> None:
+    """Overlap the cache misses of several scripts. An argument that is no key is short, or else skipped."""
+    database.prefetch([args[3] for args in scripts if len(args) > 3 and len(args[3]) < 256], 0, 1)

@@ -1,5 +1,7 @@
 cimport cython
 
+cdef list _HEADS
+
 
 cdef class RequestIdTable:
     cdef readonly object digest

@@ -61,6 +61,7 @@ HAS_READS: Final = b"r"
 _ENCODED_OK: Final = encode_replies([OK])
 _HEADS: Final = [b":%d:" % size for size in range(1024)]
 """What precedes a short argument in a digest. Copying such an argument costs less than an update of the hash."""
+_crc32c: Final[Callable[[bytes], int]] = google_crc32c.value
 _new_hash: Final = blake2b(digest_size=DIGEST_BYTES).copy
 _new_tuple: Final = getattr(tuple, "__new__")  # noqa: B009 - Cython would check the class on each call
 
@@ -106,8 +107,9 @@ class Answer(NamedTuple):
     @property
     def digest(self) -> int:
         """A checksum of all fields."""
-        reply = b"" if self.arguments.endswith(HAS_READS) and len(self.arguments) > DIGEST_BYTES else self.reply
-        return int(google_crc32c.value(self.request_id + self.arguments + reply)) + self.slot - NO_SLOT + self.stamp_ms
+        arguments = self.arguments
+        reply = b"" if len(arguments) > DIGEST_BYTES and arguments.endswith(HAS_READS) else self.reply
+        return self.slot - NO_SLOT + _crc32c(self.request_id + arguments + reply) + self.stamp_ms
 
 
 class RequestIdTable:
@@ -213,21 +215,22 @@ class RequestIdTable:
 
     def load(self, answer: Answer) -> None:
         """Append an answer, and evict the oldest ones beyond the limits."""
-        assert answer.request_id not in self._answers, "a request is answered once"
-        self._answers[answer.request_id] = answer
-        owner = owner_of(answer.request_id)
+        request_id, count = answer.request_id, len(self._answers)
+        self._answers[request_id] = answer
+        assert len(self._answers) > count, "a request is answered once"
+        owner = owner_of(request_id)
         self._owners[owner] = self._owners.get(owner, 0) + 1
         self.bytes_used += answer.cost
         self.digest += answer.digest
         if answer.slot != NO_SLOT:
-            self._by_slot.setdefault(answer.slot, {})[answer.request_id] = None
+            self._by_slot.setdefault(answer.slot, {})[request_id] = None
         if len(answer.reply) > SHORT_REPLY_BYTES:
-            self._long[answer.request_id] = None
+            self._long[request_id] = None
         if answer.stamp_ms >= self._newest_ms:
             self._newest_ms = answer.stamp_ms
         else:
-            self._late[answer.request_id] = self._late_count = self._late_count + 1
-            heappush(self._late_heap, (answer.stamp_ms, self._late_count, answer.request_id))
+            self._late[request_id] = self._late_count = self._late_count + 1
+            heappush(self._late_heap, (answer.stamp_ms, self._late_count, request_id))
         self._make_room()
 
     def _make_room(self) -> None:
@@ -236,8 +239,8 @@ class RequestIdTable:
                 self._remove(self._oldest())
             elif self._long and len(self._answers) <= REQUESTS_MAX:
                 self._drop_reply(self._long.popitem(last=False)[0])
-            else:
-                self._retries.note_forgotten(self._remove(self._oldest()).stamp_ms)
+            elif (stamp_ms := self._remove(self._oldest()).stamp_ms) > self._retries.forgotten_ms:
+                self._retries.note_forgotten(stamp_ms)
 
     def _drop_reply(self, request_id: bytes) -> None:
         answer = self._answers[request_id]
@@ -255,8 +258,8 @@ class RequestIdTable:
     def _remove(self, request_id: bytes) -> Answer:
         answer = self._answers.pop(request_id)
         owner = owner_of(request_id)
-        self._owners[owner] -= 1
-        if not self._owners[owner]:
+        self._owners[owner] = count = self._owners[owner] - 1
+        if not count:
             del self._owners[owner]
         self.bytes_used -= answer.cost
         self.digest -= answer.digest
@@ -323,7 +326,7 @@ def encode_kept_reply(reply: Reply) -> bytes:
 
 def digest_of(db: int, command: Args) -> bytes:
     """Return the digest of a command on a database."""
-    digest, parts = _new_hash(), [b"%d" % db]
+    digest, parts = _new_hash(), [b"%d" % db if db else b"0"]
     for argument in command:
         size = len(argument)
         if size < len(_HEADS):

@@ -70,7 +70,7 @@ class RetryTable:
 
     def note_forgotten(self, stamp_ms: int) -> None:
         """Record that a request which was answered at this time is forgotten."""
-        self.forgotten_ms = stamp_ms if stamp_ms > self.forgotten_ms else self.forgotten_ms
+        self.forgotten_ms = max(self.forgotten_ms, stamp_ms)
 
     def may_have_forgotten(self, logged_id: bytes, stamp_ms: int) -> bool:
         """Return whether this is a retry whose first attempt may be among the forgotten requests."""

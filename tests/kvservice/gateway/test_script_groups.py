@@ -238,6 +238,7 @@ def test_session_kept_for_next_scripts_takes_database_and_user_of_its_next_clien
     assert replies == [b":1", b":1", b":2", b"-E", b":3"]
 
 
+@pytest.mark.uncompiled
 def test_quick_scripts_of_batch_are_counted_with_their_own_times_and_slow_or_failed_ones_alone(new_node, monkeypatch):
     node, clock_ns = new_node(), [1 << 60]
     host = node.node.replica.router.scripts._host
@@ -248,7 +249,7 @@ def test_quick_scripts_of_batch_are_counted_with_their_own_times_and_slow_or_fai
         return run_lua(task, call)
 
     monkeypatch.setattr(host, "run_lua", run_for_given_time)
-    monkeypatch.setattr(lua_runs, "perf_counter_ns", lambda: clock_ns[0])
+    monkeypatch.setattr(lua_runs, "now_ns", lambda: clock_ns[0])
     for source, microseconds in ((COUNT, 10), (COUNT, 50_000), (b"error('no')", 5), (COUNT, 1000)):
         client = node.connect()
         client.connection.address = "127.0.0.1:1"
