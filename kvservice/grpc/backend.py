@@ -10,18 +10,26 @@ from __future__ import annotations
 from asyncio import AbstractEventLoop, CancelledError, current_task
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
-from typing import Any, Final, Protocol
+from math import inf
+from typing import Any, Final, NamedTuple
+
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import Message
 
 from kvservice.cluster.index_offset import index_offset
 from kvservice.cluster.members import Members
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
+from kvservice.grpc.call_batches import Client
 from kvservice.grpc.callers import address_of, is_tls
 from kvservice.grpc.calls import CallContext, Response, UnaryCall
 from kvservice.grpc.commands import check_database
 from kvservice.grpc.convert import ReplyDropped, ReplyTooLarge
-from kvservice.grpc.request_ids import Retriable, age_ms_of
-from kvservice.grpc.session import ApiSession, SessionEnded
+from kvservice.grpc.encoding import encode_response
+from kvservice.grpc.request_ids import age_ms_of
+from kvservice.grpc.responses import Layout
+from kvservice.grpc.session import ApiSession, Step, Steps
+from kvservice.grpc.steps import Caller, Declaration, Fields, Identified, Write
 from kvservice.grpc.unsent import UnsentAnswers
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import Reply
@@ -36,34 +44,23 @@ NEEDS: Final = {
     "ReadShards": b"RESTORE",
 }  # fmt: skip
 """For each method that ``guarded`` wraps, the Redis command that the caller's ACL must allow."""
+_HEADED: Final = Layout(kv_pb2.DESCRIPTOR.message_types_by_name["ListTrimResponse"])
+"""A response that has only its header."""
 
 
-class Identified(Retriable, Protocol):
-    """A request that may carry a request id."""
+class Declared:
+    """A unary method of KVService with its declaration (grpc/steps)."""
 
-    @property
-    def request_id(self) -> str:
-        """The id that deduplicates retries of the write; empty if there is none."""
-
-
-class Write(Identified, Protocol):
-    """A request that writes to a database."""
-
-    @property
-    def database(self) -> int:
-        """The number of the database."""
+    def __init__(self, method: MethodDescriptor, steps: Declaration) -> None:
+        self.method = method
+        self.steps = steps
+        self.layout = Layout(method.output_type)
 
 
-class Read(Protocol):
-    """A request that reads."""
+class Answered(NamedTuple):
+    """A step that has run in a batch, and whose long reply has to wait for its turn to be encoded."""
 
-    @property
-    def database(self) -> int:
-        """The number of the database."""
-
-    @property
-    def read_mode(self) -> kv_pb2.ReadMode:
-        """How fresh the answer must be."""
+    reply: Reply
 
 
 class Backend:
@@ -118,9 +115,44 @@ class Backend:
             feature_level=self.machine.level,
         )
 
-    async def read(self, context: CallContext, request: Read, args: Args) -> Reply:
-        """Run a read in the request's database and read mode. Raise InvalidField, SessionEnded."""
-        return await self.one(context, request.database, args, request.read_mode)
+    def encoded_header(self, index: int) -> bytes:
+        """Return what ``header`` does, as the first field of a response. Hot path."""
+        index = (index or self.machine.index) + self.index_offset
+        header = (self._members.cluster_id, self.config.name, self._status.node.term, index, self.machine.level)
+        return _HEADED.encode((header,))
+
+    async def serve(self, declared: Declared, request: Message, context: CallContext) -> Response:
+        """Run a declared call in its task."""
+        session = self._open[context]
+        client = Client(session.user, session.address, session.is_tls)
+        caller = Caller(self.machine, self._timers, client, session.forbids is not None, session.due_s, inf)
+        steps = declared.steps(request, caller)
+        del request  # the declaration may free it
+        return await self.respond(context, declared, caller, steps, next(steps))
+
+    async def respond(
+        self, context: CallContext, declared: Declared, caller: Caller, steps: Steps[Fields], step: Step | Answered
+    ) -> Response:
+        """Run a declaration from one of its steps on, and encode its response."""
+        session = self._open[context]
+        while True:
+            if isinstance(step, Answered):
+                session.keep(self._loop.create_future(), [step.reply])
+                result = await self._in_turn(context, session, step.reply)
+            elif callable(step):
+                session.choose(caller.database, caller.is_stale)
+                result = await step(session)
+            else:
+                session.choose(caller.database, caller.is_stale)
+                result = await self._run(context, session, step)
+                caller.index = session.answered_index
+            try:
+                step = steps.send(result)
+            except StopIteration as end:
+                fields: Fields = end.value
+                break
+        head = self.encoded_header(caller.index)
+        return await encode_response(declared.method.output_type, declared.layout, fields, head)
 
     def once(self, context: CallContext, request: Write, args: Args) -> Awaitable[Reply]:
         """Run a write, deduplicated by the request's id. The request is not kept. Raise InvalidField, SessionEnded."""
@@ -141,7 +173,13 @@ class Backend:
         check_database(database, self.machine)
         session = self.session(context, read_mode)
         session.select(database)
+        return await self._run(context, session, args)
+
+    async def _run(self, context: CallContext, session: ApiSession, args: Args) -> Reply:
         [reply] = await session.run([args])
+        return await self._in_turn(context, session, reply)
+
+    async def _in_turn(self, context: CallContext, session: ApiSession, reply: Reply) -> Reply:
         if (size_bytes := size_of(reply)) <= self.config.grpc_max_message_bytes:
             await self._unsent.wait_to_encode(context, size_bytes)
         if session.is_evicted:
@@ -186,7 +224,7 @@ class Backend:
                 raise
             if task is not None:
                 task.uncancel()
-            raise (ReplyDropped() if session.is_evicted else session.error_when_closed or SessionEnded()) from None
+            raise session.error_after_kill() from None
         finally:
             del self._open[context]
             session.forget()

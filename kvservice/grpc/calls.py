@@ -88,6 +88,12 @@ class MethodStats:
         self.nanoseconds += nanoseconds * calls
         self.buckets[bucket_of(nanoseconds // 1000)] += calls
 
+    def ended(self, code: str, started_ns: int, calls: int = 1) -> None:
+        """Count the end of unary calls that began together."""
+        self.running -= calls
+        self.by_code[code] = self.by_code.get(code, 0) + calls
+        self.lasted(perf_counter_ns() - started_ns, calls)
+
 
 class Gate:
     """Admission control and metrics for all calls of a server."""
@@ -281,14 +287,14 @@ async def _take_decoded(gate: Gate, decoder: Decoder, raw: bytes) -> int:
     return size_bytes
 
 
-def _encoded(gate: Gate, context: CallContext, response: Response) -> bytes:
+def encoded(gate: Gate, context: CallContext, response: Response) -> bytes:
     """Encode the response of a unary call. Raise ReplyTooLarge."""
-    encoded = response.SerializeToString()
-    if len(encoded) > gate.message_bytes_max:
-        raise ReplyTooLarge(len(encoded), gate.message_bytes_max)
-    if (sent := gate.unsent.count(context, len(encoded))) is not None:
+    message = response.SerializeToString()
+    if len(message) > gate.message_bytes_max:
+        raise ReplyTooLarge(len(message), gate.message_bytes_max)
+    if (sent := gate.unsent.count(context, len(message))) is not None:
         context.add_done_callback(lambda _context: sent())  # type: ignore[arg-type]  # the stubs want a class
-    return encoded
+    return message
 
 
 def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
@@ -309,7 +315,7 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
                     running = call(decoder.decode(raw), context)
                     raw = b""  # the decoded message is a copy
                     response = await running
-                return _encoded(gate, context, response)
+                return encoded(gate, context, response)
             except Exception as exception:
                 error = gate.as_error(method.name, exception)
                 outcome.code = error.grpc_status

@@ -192,6 +192,12 @@ def deadline_ms(time: Timestamp, field: str) -> int:
     return milliseconds
 
 
+def duration_of(milliseconds: int) -> tuple[int, int]:
+    """Return the seconds and nanos of a Duration, which have the same sign."""
+    seconds, rest = divmod(abs(milliseconds), 1000)
+    return (seconds, rest * 1_000_000) if milliseconds >= 0 else (-seconds, rest * -1_000_000)
+
+
 def lease_number(number: int) -> bytes:
     """Return a lease id as a command argument. Raise InvalidField if it is unset."""
     if not number:

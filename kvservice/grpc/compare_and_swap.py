@@ -1,18 +1,21 @@
 """The CompareAndSwap call, built as a transaction with one comparison and one write.
 
 Guarantees: if the comparison fails, the current string is read in the same atomic step and returned.
-Leaves to the caller: running the command with request-id deduplication (grpc/backend).
+Leaves to the caller: running the command with request-id deduplication (grpc/steps).
 Reference: commands/internal/txn.
 """
 
 from __future__ import annotations
 
+from functools import partial
+
 from kvservice.commands.internal.txn import ABSENT, EQUAL, Comparison, composed
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext
-from kvservice.grpc.commands import check_key, check_not_empty, check_value, expiring, succeeded
+from kvservice.grpc.commands import check_key, check_not_empty, check_value, expiring, list_of, succeeded
 from kvservice.grpc.lease_access import check_attach
+from kvservice.grpc.session import Steps
 from kvservice.grpc.status import InvalidField
+from kvservice.grpc.steps import Caller, Fields
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
@@ -23,22 +26,18 @@ class CompareAndSwap:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
-    async def __call__(
-        self, request: kv_pb2.CompareAndSwapRequest, context: CallContext
-    ) -> kv_pb2.CompareAndSwapResponse:
+    def __call__(self, request: kv_pb2.CompareAndSwapRequest, caller: Caller) -> Steps[Fields]:
         """SET or DEL if the key is as expected, and GET if not."""
         command = self._command_of(request)
-        await check_attach(self._backend, context, request)
-        reply = succeeded(await self._backend.once(context, request, command))
-        assert isinstance(reply, list)
-        has_held, answers = reply
-        assert isinstance(answers, list)
+        if caller.is_restricted and request.lease_id:
+            yield partial(check_attach, self._backend, request)
+        has_held, answers = list_of((yield caller.once(request, command)))
         if has_held:
             succeeded(answers[0])
-            return kv_pb2.CompareAndSwapResponse(header=self._backend.header_for(context), swapped=True)
+            return {"swapped": True}
         # GET fails where the key holds no string.
         current = answers[0] if isinstance(answers[0], bytes) else None
-        return kv_pb2.CompareAndSwapResponse(header=self._backend.header_for(context), current=current)
+        return {"current": current}
 
     def _command_of(self, request: kv_pb2.CompareAndSwapRequest) -> Args:
         """Return the command that does what a request asks for. Raise InvalidField."""

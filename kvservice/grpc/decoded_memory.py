@@ -48,9 +48,13 @@ class DecodedMemory:
         """What is left of the share; negative if it is exceeded."""
         return self._budget.request_bytes_max - self.size_bytes
 
+    def must_wait(self, size_bytes: int) -> bool:
+        """Return whether ``take`` would wait."""
+        return size_bytes > FEW_FIELDS_BYTES and (self.free_bytes <= 0 or self._turn.locked())
+
     async def take(self, size_bytes: int) -> None:
         """Wait for room, and reserve memory for a request that is decoded next. Raise Overloaded."""
-        if size_bytes > FEW_FIELDS_BYTES and (self.free_bytes <= 0 or self._turn.locked()):
+        if self.must_wait(size_bytes):
             self._budget.note_limited()
             try:
                 async with timeout(WAIT_SECONDS), self._turn:

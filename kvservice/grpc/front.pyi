@@ -3,7 +3,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvservice.grpc.front_context import Call
-from kvservice.protocol.reply import Reply
 
 TICK_SECONDS: Final[float]
 """How often the caller must call ``tick``."""
@@ -59,30 +58,3 @@ class Front:
         """Stop waiting for the clients that have not answered the ping of ``announce_stop``."""
     def close(self) -> None:
         """Close all connections."""
-
-class FastPathCalls:
-    """A batch of calls to one method, and the Redis command for each."""
-
-    calls: list[Call]
-    commands: list[list[bytes]]
-    size_bytes: int
-    has_timeouts: bool
-    def answer(self, message: bytes) -> int:
-        """Answer all calls with the same message; return how many were still open."""
-    def answer_each(
-        self, replies: list[Reply], head: bytes, value_bytes_max: int
-    ) -> tuple[int, list[tuple[Call, Reply]]]:
-        """Answer each call with ``head`` and its reply. Return how many, and the calls that it leaves to the caller."""
-
-def sort_calls(
-    calls: list[Call],
-    get: object,
-    set_: object,
-    known: object,
-    cluster_id: bytes,
-    once: bytes,
-    key_bytes_max: int,
-    value_bytes_max: int,
-    id_bytes_max: int,
-) -> tuple[FastPathCalls, FastPathCalls, FastPathCalls, list[Call], list[Call]]:
-    """Return the Gets, the Sets without and with a request id, calls with unchecked credentials, and all others."""

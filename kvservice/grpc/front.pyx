@@ -2,8 +2,8 @@
 """The compiled gRPC front: serves all client sockets with one Python call per poll instead of one per RPC.
 
 libnghttp2 implements HTTP/2: framing, HPACK, flow control, flood protection and GOAWAY. This file handles sockets and
-connections. It includes front_calls.pxi, which maps HTTP/2 streams to gRPC calls, and front_fast_path.pxi, which
-batches simple Get and Set calls. A ``Front`` owns an epoll set, which the event loop watches as a single reader.
+connections. It includes front_calls.pxi, which maps HTTP/2 streams to gRPC calls. A ``Front`` owns an epoll set,
+which the event loop watches as a single reader.
 
 States of a connection::
 
@@ -32,16 +32,16 @@ from zlib import error as ZlibError
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from libc.errno cimport errno
+from libc.math cimport INFINITY
 from libc.stdint cimport int32_t, uint8_t, uint32_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memcmp, memcpy, memmove
 
 from kvservice.grpc.nghttp2 cimport *
 from kvservice.sockets.epoll cimport *
-from replication.protobuf cimport put_varint
 
 from kvservice.dispatch.limits import backpressure
-from kvservice.grpc.front_context import REQUEST_TOO_LATE, UNAUTHENTICATED_MESSAGE_BYTES_MAX, refused, seconds_of
+from kvservice.grpc.front_context import REQUEST_TOO_LATE, UNAUTHENTICATED_MESSAGE_BYTES_MAX, refused
 
 cdef extern from "<sys/socket.h>" nogil:
     int shutdown(int descriptor, int how)
@@ -126,8 +126,8 @@ cdef class Connection:
     cdef object _last_method
     cdef object _known
     cdef bytes _known_by
-    cdef bytes _id_prefix
-    """The token passed to ``Call.cache_credentials``, and the `authorization` header that was accepted."""
+    cdef bytes _known_cluster_id
+    """``Call.credentials``, and the headers of the call for which they were set."""
     cdef bint _last_is_stream
     cdef bint _last_is_public
     cdef bytes _accepted
@@ -599,8 +599,8 @@ cdef class Front:
         cdef Call call
         calls, self._with_timeouts = self._with_timeouts, []
         for call in calls:
-            if call._is_waiting and (seconds := seconds_of(call.timeout)) is not None:
-                call._deadline_s = monotonic() + seconds
+            if call._is_waiting:
+                call._deadline_s = monotonic() + call.timeout_s
                 self._incomplete.add(call)
                 self.expire_soon()
         return 0
@@ -672,7 +672,6 @@ cdef class Front:
 
 
 include "front_calls.pxi"
-include "front_fast_path.pxi"
 
 
 nghttp2_option_new(&_option)

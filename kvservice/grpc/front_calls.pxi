@@ -15,7 +15,7 @@ cdef enum:
     TRAILERS_MAX = 16
     # A longer message is queued uncopied after its prefix: a thousand change-feed clients may share the same one.
     COPIED_BYTES_MAX = 4096
-    # More than any valid grpc-timeout or supported grpc-encoding has.
+    # More than any supported grpc-encoding has.
     SHORT_HEADER_BYTES = 16
     CLUSTER_ID_BYTES_MAX = 128
 
@@ -52,11 +52,27 @@ cdef bytes _prefix_of(Py_ssize_t size):
     return bytes((0, size >> 24 & 255, size >> 16 & 255, size >> 8 & 255, size & 255))
 
 
-cdef bytes _timeout_of(double seconds):
-    """Return a grpc-timeout, which has at most eight digits."""
-    if seconds < 99_999:
-        return b"%dm" % max(0, round(seconds * 1000))
-    return b"%dS" % min(99_999_999, round(seconds))
+cdef double _seconds_of(const uint8_t* text, size_t size) noexcept:
+    """Parse a grpc-timeout: up to eight digits and a unit. A malformed one is infinite; grpc.aio ignores it too."""
+    cdef double number = 0
+    cdef size_t at
+    if not 2 <= size <= 9:
+        return INFINITY
+    for at in range(size - 1):
+        if not c"0" <= text[at] <= c"9":
+            return INFINITY
+        number = 10 * number + (text[at] - c"0")
+    if text[size - 1] == c"n":
+        return number * 1e-9
+    if text[size - 1] == c"u":
+        return number * 1e-6
+    if text[size - 1] == c"m":
+        return number * 1e-3
+    if text[size - 1] == c"S":
+        return number
+    if text[size - 1] == c"M":
+        return number * 60
+    return number * 3600 if text[size - 1] == c"H" else INFINITY
 
 
 cdef class Call:
@@ -66,8 +82,8 @@ cdef class Call:
     cdef int32_t _stream_id
     cdef readonly object method
     """The result of ``find`` for the call's path."""
-    cdef readonly bytes timeout
-    """The client's grpc-timeout, such as `5000m`, less the time that its request took to arrive; or None."""
+    cdef readonly double timeout_s
+    """The client's grpc-timeout, less the time that its request took to arrive; infinite if there is none."""
     cdef double _deadline_s
     """When that timeout ends, while the call is in ``Front._incomplete``; otherwise 0."""
     cdef readonly bint is_limited
@@ -146,16 +162,23 @@ cdef class Call:
         """Unsent response bytes of the whole connection."""
         return self._connection._unsent_bytes
 
-    def cache_credentials(self, known, bytes owner) -> None:
-        """Cache the call's `authorization` as accepted, for as long as ``sort_calls`` gets the same ``known``."""
-        self._connection._known = known
-        self._connection._known_by = self.authorization
-        self._connection._id_prefix = owner
+    @property
+    def credentials(self):
+        """What was assigned last for a call of the connection with the same `authorization` and cluster id, or None."""
+        cdef Connection connection = self._connection
+        is_same = connection._known_by is self.authorization and connection._known_cluster_id is self.cluster_id
+        return connection._known if is_same else None
+
+    @credentials.setter
+    def credentials(self, known):
+        cdef Connection connection = self._connection
+        connection._known = known
+        connection._known_by, connection._known_cluster_id = self.authorization, self.cluster_id
 
     @property
-    def is_over(self) -> bool:
-        """Whether the call has finished or its stream has closed."""
-        return self._is_closed or self._is_finished
+    def is_cancelled(self) -> bool:
+        """Whether its stream has closed before it was finished."""
+        return self._is_closed and not self._is_finished
 
     @property
     def has_authenticated_connection(self) -> bool:
@@ -202,7 +225,7 @@ cdef class Call:
         else:
             self._is_waiting = True
             front._waiting += 1
-            if self.timeout is not None:
+            if self.timeout_s < INFINITY:
                 front._with_timeouts.append(self)
         return 0
 
@@ -345,7 +368,7 @@ cdef class Call:
             self._connection._front._waiting -= 1
             if self._deadline_s:
                 self._connection._front._incomplete.discard(self)
-                self.timeout = _timeout_of(self._deadline_s - monotonic())
+                self.timeout_s = max(0.0, self._deadline_s - monotonic())
                 self._deadline_s = 0
         return 0
 
@@ -636,6 +659,7 @@ cdef int _on_begin_headers(nghttp2_session* session, const nghttp2_frame* frame,
         call._connection = connection
         call._stream_id = frame.hd.stream_id
         call._is_other_http = True
+        call.timeout_s = INFINITY
         connection._calls.add(call)
         nghttp2_session_set_stream_user_data(session, frame.hd.stream_id, <void*>call)
     return 0
@@ -668,7 +692,7 @@ cdef int _on_header(
     elif name_size == 12 and memcmp(name, "content-type", 12) == 0:
         call._is_other_http = value_size < 16 or memcmp(value, "application/grpc", 16) != 0
     elif name_size == 12 and memcmp(name, "grpc-timeout", 12) == 0:
-        call.timeout = PyBytes_FromStringAndSize(<const char*>value, min(value_size, <size_t>SHORT_HEADER_BYTES))
+        call.timeout_s = _seconds_of(value, value_size)
     elif name_size == 13 and memcmp(name, "grpc-encoding", 13) == 0:
         if value_size != 8 or memcmp(value, "identity", 8) != 0:
             call._encoding = PyBytes_FromStringAndSize(<const char*>value, min(value_size, <size_t>SHORT_HEADER_BYTES))

@@ -21,8 +21,6 @@ from kvservice.errors import CommitTimeout, DeadlinePassed, RedanError
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import BY_REASON
 
-UNIT_SECONDS: Final = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
-DIGITS_MAX: Final = 8
 BINARY: Final = "-bin"
 UNAUTHENTICATED_MESSAGE_BYTES_MAX: Final = 4096
 """The longest message of a call without valid credentials. Requests of health and reflection hold only a name."""
@@ -32,14 +30,15 @@ class Call(Protocol):
     """The interface of the compiled ``Call`` (grpc/front_calls.pxi)."""
 
     method: Any
-    timeout: bytes | None
+    timeout_s: float
+    credentials: Any
     authorization: bytes | None
     cluster_id: bytes | None
     request: bytes
     on_message: Callable[[bytes | None], object] | None
     on_closed: Callable[[], object] | None
     on_room: Callable[[], object] | None
-    is_over: bool
+    is_cancelled: bool
     is_limited: bool
     has_authenticated_connection: bool
 
@@ -58,9 +57,6 @@ class Call(Protocol):
     @property
     def unsent_bytes(self) -> int:
         """Unsent response bytes of the whole connection."""
-
-    def cache_credentials(self, known: object, owner: bytes) -> None:
-        """Cache the connection's credentials as accepted, with the prefix of their user's request ids."""
 
     def lift_limits(self) -> bool:
         """Treat the call as authenticated from now on; return False if part of its request was discarded."""
@@ -84,13 +80,6 @@ class Call(Protocol):
 def quoted(text: str) -> bytes:
     """Percent-encode a status message for the grpc-message header."""
     return b"".join(b"%c" % byte if 32 <= byte < 127 and byte != 37 else b"%%%02X" % byte for byte in text.encode())
-
-
-def seconds_of(timeout: bytes | None) -> float | None:
-    """Parse a grpc-timeout header. Return None if it is missing or malformed; grpc.aio ignores those too."""
-    if not timeout or not timeout[:-1].isdigit() or len(timeout) > DIGITS_MAX + 1 or timeout[-1:] not in UNIT_SECONDS:
-        return None
-    return int(timeout[:-1]) * UNIT_SECONDS[timeout[-1:]]
 
 
 def encoded(metadata: Iterable[tuple[str, str | bytes]]) -> list[tuple[bytes, bytes]]:
@@ -147,6 +136,10 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         self._details = ""
         self.deadline_s: float | None = None
         """The call's deadline, on the event loop's clock."""
+        self.take_at_once: Callable[[bytes], bool] | None = None
+        """Is offered a message for which ``read`` waits, and returns whether it takes it. It must not raise."""
+        self._is_reading = False
+        self._is_in_poll = False
 
     # -- the request
 
@@ -175,12 +168,27 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
     def receive(self) -> None:
         """Start queueing the messages of a request stream."""
         self._messages = Queue()
-        self._call.on_message = self._messages.put_nowait
+        self._call.on_message = self._arrive
+
+    def _arrive(self, message: bytes | None) -> None:
+        assert self._messages is not None
+        if message is not None and self._is_reading and self.take_at_once is not None and self._messages.empty():
+            self._is_in_poll = True
+            is_taken = self.take_at_once(message)
+            self._is_in_poll = False
+            if is_taken:
+                self._call.accept()
+                return
+        self._messages.put_nowait(message)
 
     async def read(self) -> Any:
         """Return the next message, or EOF."""
         assert self._messages is not None, "the call has no stream of requests"
-        message = await self._messages.get()
+        self._is_reading = True
+        try:
+            message = await self._messages.get()
+        finally:
+            self._is_reading = False
         if message is None:
             self._messages.put_nowait(None)
             return grpc.aio.EOF
@@ -214,6 +222,12 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
             room = Event()
             self._call.on_room = room.set
             await room.wait()
+
+    def write_at_once(self, message: bytes) -> None:
+        """Send a short message without waiting. The caller has checked ``unsent_bytes``."""
+        self._call.write(message)
+        if not self._is_in_poll:
+            self._flush_soon()
 
     def respond(self, response: Any) -> None:
         """End a call with its only message."""

@@ -16,12 +16,13 @@ import socket
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any, Final, NamedTuple, cast
 
 import grpc
 
 from kvservice.grpc.callers import address_in
-from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of, text_of
+from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, text_of
 from kvservice.grpc.session import SessionEnded
 from kvservice.grpc.unauthenticated import PUBLIC_PREFIXES, UnauthenticatedCalls, function_of
 from kvservice.observability.logs import Event, Log
@@ -58,7 +59,7 @@ class CallDetails(NamedTuple):
 class Method:
     """A method with its handler."""
 
-    __slots__ = ("handler", "is_public", "is_stream", "parse", "path")
+    __slots__ = ("batched", "handler", "is_public", "is_stream", "parse", "path")
 
     def __init__(self, path: str, handler: Any) -> None:
         self.path = path
@@ -66,6 +67,8 @@ class Method:
         self.is_public = path.startswith(PUBLIC_PREFIXES)
         self.is_stream: bool = handler.request_streaming
         self.parse: Callable[[bytes], Any] = handler.request_deserializer or bytes
+        self.batched: Any = None
+        """How the fast path runs it, if it does."""
 
 
 class FrontServer:
@@ -210,17 +213,22 @@ class FrontServer:
             method: Method = call.method
             if call.is_limited:
                 method = Method(method.path, self._unauthenticated.handler_for(method.path, method.handler))
-            context = FrontContext(call, method.handler.response_serializer, self._loop, self.flush_soon)
-            if method.is_stream:
-                context.receive()
-            task = self._loop.create_task(self._run(method, call, context))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
-            call.on_closed = task.cancel
-            if (seconds := seconds_of(call.timeout)) is not None:
-                context.deadline_s = self._loop.time() + seconds
-                timer = self._loop.call_later(seconds, self._expire, call, task)
-                task.add_done_callback(partial(_cancel, timer))
+            self.start_task(call, method, call.timeout_s)
+
+    def start_task(self, call: Call, method: Method, seconds: float) -> asyncio.Task[None]:
+        """Run a handler for a call whose deadline is in ``seconds``, which may be infinite."""
+        context = FrontContext(call, method.handler.response_serializer, self._loop, self.flush_soon)
+        if method.is_stream:
+            context.receive()
+        task = self._loop.create_task(self._run(method, call, context))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        call.on_closed = task.cancel
+        if seconds < inf:
+            context.deadline_s = self._loop.time() + seconds
+            timer = self._loop.call_later(seconds, self._expire, call, task)
+            task.add_done_callback(partial(_cancel, timer))
+        return task
 
     def _expire_soon(self) -> None:
         if not self._is_expiry_due:

@@ -12,15 +12,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from google.protobuf.duration_pb2 import Duration
-
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext
-from kvservice.grpc.commands import bytes_of, check_key, check_values, deadline_ms, integer_of, known, list_of, ttl_ms
+from kvservice.grpc.commands import check_key, check_values, deadline_ms, integer_of, known, list_of, ttl_ms
 from kvservice.grpc.hashes import check_entries
-from kvservice.grpc.kv import EXPIRE_CONDITIONS, TTL_NEVER, TTL_NO_KEY
+from kvservice.grpc.kv import EXPIRE_CONDITIONS, ttl_of
+from kvservice.grpc.session import Steps
 from kvservice.grpc.status import InvalidField
-from kvservice.protocol.reply import Reply
+from kvservice.grpc.steps import Caller, Fields
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
@@ -55,10 +53,7 @@ class HashExpiryCalls:
     def _fields(self, fields: list[bytes]) -> Args:
         return [b"FIELDS", b"%d" % len(fields), *check_values(fields, "fields", self._config)]
 
-    def _lookups(self, reply: Reply) -> list[kv_pb2.Lookup]:
-        return [kv_pb2.Lookup(value=bytes_of(value)) for value in list_of(reply)]
-
-    async def expire(self, request: kv_pb2.HashExpireRequest, context: CallContext) -> kv_pb2.HashExpireResponse:
+    def expire(self, request: kv_pb2.HashExpireRequest, caller: Caller) -> Steps[Fields]:
         """HPEXPIRE, HPEXPIREAT or HPERSIST."""
         key, fields = check_key(request.key, "key", self._config), self._fields(request.fields[:])
         condition = known(EXPIRE_CONDITIONS, request.condition, "condition")
@@ -66,45 +61,32 @@ class HashExpiryCalls:
         if condition and request.persist:
             raise InvalidField("condition", "cannot be combined with persist")
         args = [EXPIRE_COMMANDS[option], key, *time, *condition, *fields]
-        results = list_of(await self._backend.once(context, request, args))
-        return kv_pb2.HashExpireResponse(
-            header=self._backend.header_for(context), applied=[result > 0 for result in results]
-        )
+        results = list_of((yield caller.once(request, args)))
+        return {"applied": [result > 0 for result in results]}
 
-    async def ttl(self, request: kv_pb2.HashTtlRequest, context: CallContext) -> kv_pb2.HashTtlResponse:
+    def ttl(self, request: kv_pb2.HashTtlRequest, caller: Caller) -> Steps[Fields]:
         """HPTTL."""
         args = [b"HPTTL", check_key(request.key, "key", self._config), *self._fields(request.fields[:])]
-        results = list_of(await self._backend.read(context, request, args))
-        response = kv_pb2.HashTtlResponse(header=self._backend.header_for(context))
-        for left_ms in results:
-            field = response.ttls.add(exists=left_ms != TTL_NO_KEY)
-            if left_ms not in (TTL_NO_KEY, TTL_NEVER):
-                field.ttl.CopyFrom(Duration(seconds=left_ms // 1000, nanos=left_ms % 1000 * 1_000_000))
-        return response
+        results = list_of((yield caller.read(request, args)))
+        return {"ttls": map(ttl_of, results)}
 
-    async def set_with_expiry(
-        self, request: kv_pb2.HashSetWithExpiryRequest, context: CallContext
-    ) -> kv_pb2.HashSetWithExpiryResponse:
+    def set_with_expiry(self, request: kv_pb2.HashSetWithExpiryRequest, caller: Caller) -> Steps[Fields]:
         """HSETEX."""
         key, pairs = check_key(request.key, "key", self._config), check_entries(request.entries, self._config)
         options = [*known(SET_CONDITIONS, request.condition, "condition"), *_expiry(request, "keep_ttl", b"KEEPTTL")]
         args = [b"HSETEX", key, *options, b"FIELDS", b"%d" % len(request.entries), *pairs]
-        applied = integer_of(await self._backend.once(context, request, args)) == 1
-        return kv_pb2.HashSetWithExpiryResponse(header=self._backend.header_for(context), applied=applied)
+        applied = integer_of((yield caller.once(request, args))) == 1
+        return {"applied": applied}
 
-    async def get_and_expire(
-        self, request: kv_pb2.HashGetAndExpireRequest, context: CallContext
-    ) -> kv_pb2.HashGetAndExpireResponse:
+    def get_and_expire(self, request: kv_pb2.HashGetAndExpireRequest, caller: Caller) -> Steps[Fields]:
         """HGETEX."""
         key, fields = check_key(request.key, "key", self._config), self._fields(request.fields[:])
         args = [b"HGETEX", key, *_expiry(request, "persist", b"PERSIST"), *fields]
-        lookups = self._lookups(await self._backend.once(context, request, args))
-        return kv_pb2.HashGetAndExpireResponse(header=self._backend.header_for(context), lookups=lookups)
+        lookups = list_of((yield caller.once(request, args)))
+        return {"lookups": lookups}
 
-    async def get_and_delete(
-        self, request: kv_pb2.HashGetAndDeleteRequest, context: CallContext
-    ) -> kv_pb2.HashGetAndDeleteResponse:
+    def get_and_delete(self, request: kv_pb2.HashGetAndDeleteRequest, caller: Caller) -> Steps[Fields]:
         """HGETDEL."""
         args = [b"HGETDEL", check_key(request.key, "key", self._config), *self._fields(request.fields[:])]
-        lookups = self._lookups(await self._backend.once(context, request, args))
-        return kv_pb2.HashGetAndDeleteResponse(header=self._backend.header_for(context), lookups=lookups)
+        lookups = list_of((yield caller.once(request, args)))
+        return {"lookups": lookups}

@@ -3,42 +3,43 @@
 Guarantees: calls take the same write path as all other commands. An invalid field is refused first, with an error that
 names it. A write with a request id runs at most once.
 Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
-Reference: redan/kv/v1/kv.proto.
+Reference: redan/kv/v1/kv.proto; grpc/steps.
 """
 
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop
 from collections.abc import AsyncGenerator
-
-from google.protobuf.duration_pb2 import Duration
+from functools import partial
 
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, Response
 from kvservice.grpc.commands import (
     ARGS_MAX,
     bytes_of,
-    check_database,
     check_key,
     check_keys,
     check_not_empty,
     check_value,
     deadline_ms,
+    duration_of,
     expiring,
     integer_of,
     known,
+    list_of,
     refusal,
     succeeded,
     ttl_ms,
 )
-from kvservice.grpc.convert import to_value
-from kvservice.grpc.encoding import LONG_BYTES, with_values
+from kvservice.grpc.encoding import EncodedResponse
 from kvservice.grpc.lease_access import check_attach
 from kvservice.grpc.pipeline import Pipeline
-from kvservice.grpc.scan import read_page, scan_query_of, token_of
+from kvservice.grpc.scan import STREAMED_PAGE, read_page, scan_query_of, token_of
+from kvservice.grpc.session import Steps
 from kvservice.grpc.status import InvalidField
+from kvservice.grpc.steps import Caller, Fields
 from kvservice.grpc.txn import txn
-from kvservice.grpc.versions import read_version, read_with_version
+from kvservice.grpc.versions import content_steps, version_steps
 from redan.kv.v1 import kv_pb2
 
 SET_CONDITIONS = {
@@ -58,6 +59,14 @@ TTL_NO_KEY = -2
 TTL_NEVER = -1
 
 
+def ttl_of(left_ms: int) -> Fields:
+    """Return the fields `exists` and `ttl` for a reply of PTTL or HPTTL."""
+    return {
+        "exists": left_ms != TTL_NO_KEY,
+        "ttl": None if left_ms in (TTL_NO_KEY, TTL_NEVER) else duration_of(left_ms),
+    }
+
+
 class KeyValueService:
     """Implements the string, key and generic calls of redan.kv.v1.KVService."""
 
@@ -67,67 +76,65 @@ class KeyValueService:
         self._loop = loop
         self._config = backend.config
 
-    async def get(self, request: kv_pb2.GetRequest, context: CallContext) -> Response:
+    def get(self, request: kv_pb2.GetRequest, caller: Caller) -> Steps[Fields]:
         """GET."""
         key = check_key(request.key, "key", self._config)
         if request.versioning:
-            return await self._get_versioned(request, context)
-        value = bytes_of(await self._backend.read(context, request, [b"GET", key]))
-        return kv_pb2.GetResponse(header=self._backend.header_for(context), value=value)
+            return (yield from self._get_versioned(request, caller))
+        return {"value": bytes_of((yield caller.read(request, [b"GET", key])))}
 
-    async def _get_versioned(self, request: kv_pb2.GetRequest, context: CallContext) -> Response:
+    def _get_versioned(self, request: kv_pb2.GetRequest, caller: Caller) -> Steps[Fields]:
         has_content = known(HAS_CONTENT, request.versioning, "versioning")
-        session = self._backend.session(context, request.read_mode)
-        session.select(check_database(request.database, self._backend.machine))
+        caller.choose(request.database, request.read_mode)
         if has_content:
-            found = await read_with_version(session, self._backend.table, request.key)
+            found = yield from content_steps(self._backend.table, request.key, lambda: caller.index)
         else:
-            found = await read_version(session, request.key)
+            found = yield from version_steps(request.key, lambda: caller.index)
         self._backend.check_size(found.content)
-        response = kv_pb2.GetResponse(
-            header=self._backend.header(found.log_index), version=found.version, type=found.type_name.decode()
-        )
-        if isinstance(found.content, bytes):
-            response.value = found.content
-        elif found.content is not None:
-            return await with_values(response, "collection", [found.content])
-        return response
+        caller.index = found.log_index
+        fields: Fields = {"version": found.version, "type": found.type_name}
+        if found.content is not None:
+            fields["value" if isinstance(found.content, bytes) else "collection"] = found.content
+        return fields
 
-    async def set(self, request: kv_pb2.SetRequest, context: CallContext) -> kv_pb2.SetResponse:
+    def set(self, request: kv_pb2.SetRequest, caller: Caller) -> Steps[Fields]:
         """SET."""
-        check_not_empty(request, "key")
-        args = [b"SET", check_key(request.key, "key", self._config), check_value(request.value, "value", self._config)]
+        key = check_key(request.key, "key", self._config)
+        if not key:
+            check_not_empty(request, "key")
+        args = [b"SET", key, check_value(request.value, "value", self._config)]
         condition = request.condition
         if condition not in SET_CONDITIONS:
             raise InvalidField("condition", f"{condition} is not known to this node")
         args = expiring(args + SET_CONDITIONS[condition], request)
-        await check_attach(self._backend, context, request)
+        if caller.is_restricted and request.lease_id:
+            yield partial(check_attach, self._backend, request)
         returns_previous = request.return_previous
-        reply = self._backend.once(context, request, [*args, b"GET"] if returns_previous else args)
+        command = caller.once(request, [*args, b"GET"] if returns_previous else args)
         del request  # it has a copy of the value, which would wait for the log too
         if not returns_previous:
-            applied = succeeded(await reply) is not None
-            return kv_pb2.SetResponse(header=self._backend.header_for(context), applied=applied)
-        previous = bytes_of(await reply)
+            applied = succeeded((yield command)) is not None
+            return {"applied": applied}
+        previous = bytes_of((yield command))
         # With GET the reply does not say whether the value was stored, but the previous value and the condition do.
         applied = condition == kv_pb2.SET_CONDITION_UNSPECIFIED or (
             (previous is None) == (condition == kv_pb2.SET_CONDITION_IF_ABSENT)
         )
-        return kv_pb2.SetResponse(header=self._backend.header_for(context), applied=applied, previous=previous)
+        return {"applied": applied, "previous": previous}
 
-    async def delete(self, request: kv_pb2.DeleteRequest, context: CallContext) -> kv_pb2.DeleteResponse:
+    def delete(self, request: kv_pb2.DeleteRequest, caller: Caller) -> Steps[Fields]:
         """DEL."""
         args = [b"DEL", *check_keys(request.keys[:], self._config)]
-        deleted = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.DeleteResponse(header=self._backend.header_for(context), deleted=deleted)
+        deleted = integer_of((yield caller.once(request, args)))
+        return {"deleted": deleted}
 
-    async def exists(self, request: kv_pb2.ExistsRequest, context: CallContext) -> kv_pb2.ExistsResponse:
+    def exists(self, request: kv_pb2.ExistsRequest, caller: Caller) -> Steps[Fields]:
         """EXISTS."""
         args = [b"EXISTS", *check_keys(request.keys[:], self._config)]
-        count = integer_of(await self._backend.read(context, request, args))
-        return kv_pb2.ExistsResponse(header=self._backend.header_for(context), count=count)
+        count = integer_of((yield caller.read(request, args)))
+        return {"count": count}
 
-    async def expire(self, request: kv_pb2.ExpireRequest, context: CallContext) -> kv_pb2.ExpireResponse:
+    def expire(self, request: kv_pb2.ExpireRequest, caller: Caller) -> Steps[Fields]:
         """PEXPIRE, PEXPIREAT or PERSIST."""
         key = check_key(request.key, "key", self._config)
         if request.condition not in EXPIRE_CONDITIONS:
@@ -144,105 +151,93 @@ class KeyValueService:
                 args = [b"PERSIST", key]
             case _:
                 raise InvalidField("expiry", "one of ttl, expire_at and persist is required")
-        applied = integer_of(await self._backend.once(context, request, args)) == 1
-        return kv_pb2.ExpireResponse(header=self._backend.header_for(context), applied=applied)
+        applied = integer_of((yield caller.once(request, args))) == 1
+        return {"applied": applied}
 
-    async def ttl(self, request: kv_pb2.TtlRequest, context: CallContext) -> kv_pb2.TtlResponse:
+    def ttl(self, request: kv_pb2.TtlRequest, caller: Caller) -> Steps[Fields]:
         """PTTL."""
         key = check_key(request.key, "key", self._config)
-        left_ms = integer_of(await self._backend.read(context, request, [b"PTTL", key]))
-        response = kv_pb2.TtlResponse(header=self._backend.header_for(context), exists=left_ms != TTL_NO_KEY)
-        if left_ms not in (TTL_NO_KEY, TTL_NEVER):
-            response.ttl.CopyFrom(Duration(seconds=left_ms // 1000, nanos=left_ms % 1000 * 1_000_000))
-        return response
+        left_ms = integer_of((yield caller.read(request, [b"PTTL", key])))
+        return ttl_of(left_ms)
 
-    async def increment(self, request: kv_pb2.IncrementRequest, context: CallContext) -> kv_pb2.IncrementResponse:
+    def increment(self, request: kv_pb2.IncrementRequest, caller: Caller) -> Steps[Fields]:
         """INCRBY."""
         check_not_empty(request, "key")
         key = check_key(request.key, "key", self._config)
         delta = request.delta if request.HasField("delta") else 1
-        value = integer_of(await self._backend.once(context, request, [b"INCRBY", key, b"%d" % delta]))
-        return kv_pb2.IncrementResponse(header=self._backend.header_for(context), value=value)
+        value = integer_of((yield caller.once(request, [b"INCRBY", key, b"%d" % delta])))
+        return {"value": value}
 
-    async def multi_get(self, request: kv_pb2.MultiGetRequest, context: CallContext) -> kv_pb2.MultiGetResponse:
+    def multi_get(self, request: kv_pb2.MultiGetRequest, caller: Caller) -> Steps[Fields]:
         """MGET."""
         args = [b"MGET", *check_keys(request.keys[:], self._config)]
-        values = succeeded(await self._backend.read(context, request, args))
+        values = succeeded((yield caller.read(request, args)))
         assert isinstance(values, list)
         self._backend.check_size(values)
-        lookups = [kv_pb2.Lookup(value=bytes_of(value)) for value in values]
-        return kv_pb2.MultiGetResponse(header=self._backend.header_for(context), lookups=lookups)
+        return {"lookups": values}
 
-    async def multi_set(self, request: kv_pb2.MultiSetRequest, context: CallContext) -> kv_pb2.MultiSetResponse:
+    def multi_set(self, request: kv_pb2.MultiSetRequest, caller: Caller) -> Steps[Fields]:
         """MSET or MSETNX."""
         count, count_max = len(request.entries), (ARGS_MAX - 1) // 2
         if not 0 < count <= count_max:
             raise InvalidField("entries", f"must have between 1 and {count_max} entries, got {count}")
         args = [b"MSETNX" if request.if_all_absent else b"MSET"]
-        for position, entry in enumerate(request.entries):
-            if not request.request_id:
-                check_not_empty(entry, f"entries[{position}].key")
-            args.append(check_key(entry.key, f"entries[{position}].key", self._config))
-            args.append(check_value(entry.value, f"entries[{position}].value", self._config))
-        reply = succeeded(await self._backend.once(context, request, args))
-        return kv_pb2.MultiSetResponse(header=self._backend.header_for(context), applied=reply != 0)
+        for entry in request.entries:
+            args += (entry.key, entry.value)
+        # Only an empty or a long key, or a long value, can be wrong. A value may be as long as a key.
+        if b"" in args or max(map(len, args)) > self._config.key_bytes_max:
+            for position, entry in enumerate(request.entries):
+                if not request.request_id:
+                    check_not_empty(entry, f"entries[{position}].key")
+                check_key(entry.key, f"entries[{position}].key", self._config)
+                check_value(entry.value, f"entries[{position}].value", self._config)
+        reply = succeeded((yield caller.once(request, args)))
+        return {"applied": reply != 0}
 
-    async def scan(self, request: kv_pb2.ScanRequest, context: CallContext) -> kv_pb2.ScanResponse:
+    def scan(self, request: kv_pb2.ScanRequest, caller: Caller) -> Steps[Fields]:
         """SCAN, and MGET for values."""
         query = scan_query_of(request, self._backend)
-        session = self._backend.session(context, request.read_mode)
-        session.select(query.database)
-        page = await read_page(session, query)
-        token = token_of(self._backend, query, page.cursor)
-        return kv_pb2.ScanResponse(
-            header=self._backend.header(page.log_index), entries=page.entries, next_page_token=token
-        )
+        caller.choose(query.database, request.read_mode)
+        page = yield from read_page(query, lambda: caller.index)
+        caller.index = page.log_index
+        return {"entries": page.entries, "next_page_token": token_of(self._backend, query, page.cursor)}
 
     async def scan_stream(
         self, request: kv_pb2.ScanStreamRequest, context: CallContext
-    ) -> AsyncGenerator[kv_pb2.ScanStreamResponse, None]:
+    ) -> AsyncGenerator[Response, None]:
         """SCAN to the end. Empty pages are skipped, except for the last, which marks the end."""
         query = scan_query_of(request, self._backend)
         session = self._backend.session(context, request.read_mode)
         session.select(query.database)
         session.require_command(b"SCAN", b"0")
         while True:
-            page = await read_page(session, query)
+            page = await session.follow(read_page(query, lambda: session.answered_index))
             if page.entries or page.cursor == 0:
                 token = token_of(self._backend, query, page.cursor)
-                header = self._backend.header(page.log_index)
-                yield kv_pb2.ScanStreamResponse(header=header, entries=page.entries, next_page_token=token)
+                fields = {"entries": page.entries, "next_page_token": token}
+                yield EncodedResponse(STREAMED_PAGE.encode(fields, self._backend.encoded_header(page.log_index)))
             if page.cursor == 0:
                 return
             query = query._replace(cursor=page.cursor)
 
-    async def execute(self, request: kv_pb2.ExecuteRequest, context: CallContext) -> Response:
+    def execute(self, request: kv_pb2.ExecuteRequest, caller: Caller) -> Steps[Fields]:
         """Run any command that is not about a connection."""
         args = request.args[:]
         error = refusal(args, self._config, self._backend.table)
         if error is not None:
             raise InvalidField("args", error.text)
-        command = self._backend.wrapped(context, request, args)
-        reply = succeeded(await self._backend.one(context, request.database, command, request.read_mode))
-        if self._backend.check_size(reply) > LONG_BYTES:
-            return await with_values(kv_pb2.ExecuteResponse(header=self._backend.header_for(context)), "value", [reply])
-        return kv_pb2.ExecuteResponse(header=self._backend.header_for(context), value=to_value(reply))
+        command = caller.wrapped(request, args)
+        reply = succeeded((yield caller.read(request, command)))
+        self._backend.check_size(reply)
+        return {"value": reply}
 
-    async def txn(self, request: kv_pb2.TxnRequest, context: CallContext) -> Response:
+    def txn(self, request: kv_pb2.TxnRequest, caller: Caller) -> Steps[Fields]:
         """Evaluate comparisons and run the success or failure commands, atomically."""
         command = txn(request, self._config, self._backend.table)
-        reply = succeeded(await self._backend.once(context, request, command))
-        assert isinstance(reply, list)
-        has_held, values = reply
-        assert isinstance(values, list)
-        if self._backend.check_size(reply) > LONG_BYTES:
-            head = kv_pb2.TxnResponse(header=self._backend.header_for(context), succeeded=bool(has_held))
-            return await with_values(head, "values", values)
-        return kv_pb2.TxnResponse(
-            header=self._backend.header_for(context),
-            succeeded=bool(has_held),
-            values=[to_value(value) for value in values],
-        )
+        reply = succeeded((yield caller.once(request, command)))
+        has_held, values = list_of(reply)
+        self._backend.check_size(reply)
+        return {"succeeded": has_held, "values": values}
 
     async def pipeline(self, context: CallContext) -> None:
         """Run batches of commands (kvservice.grpc.pipeline)."""

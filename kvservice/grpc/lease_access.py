@@ -15,7 +15,6 @@ from typing import NamedTuple
 from kvservice.commands.internal.leases import ACCESS, BORROW, GET, KEEP
 from kvservice.errors import LeaseNotFound, NoPermission
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import lease_number, list_of, succeeded
 from kvservice.grpc.session import ApiSession
 from kvservice.node.acl.checks import denial, may_set_keys_of
@@ -45,9 +44,8 @@ class LeaseState(NamedTuple):
     keys: list[Place]
 
 
-async def check_lease(backend: Backend, context: CallContext, lease_id: int, use: Use) -> None:
+async def check_lease(backend: Backend, number: bytes, use: Use, session: ApiSession) -> None:
     """Raise NoPermission unless the caller may use a lease in this way. Raise LeaseNotFound."""
-    session, number = backend.session(context), lease_number(lease_id)
     if session.forbids is None:
         return
     session.check(*((GET, number, b"1") if use is Use.LIST_KEYS else (KEEP, number)))
@@ -63,10 +61,9 @@ async def check_lease(backend: Backend, context: CallContext, lease_id: int, use
 
 
 async def check_attach(
-    backend: Backend, context: CallContext, request: kv_pb2.SetRequest | kv_pb2.CompareAndSwapRequest
+    backend: Backend, request: kv_pb2.SetRequest | kv_pb2.CompareAndSwapRequest, session: ApiSession
 ) -> None:
     """Raise NoPermission if a request attaches its key to a lease, and the caller may not. Raise LeaseNotFound."""
-    session = backend.session(context)
     if session.forbids is None or not request.lease_id:
         return
     number, place = lease_number(request.lease_id), (request.database, request.key)

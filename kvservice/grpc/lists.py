@@ -10,7 +10,6 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import (
     bytes_of,
     check_key,
@@ -22,6 +21,8 @@ from kvservice.grpc.commands import (
     list_of,
     succeeded,
 )
+from kvservice.grpc.session import Steps
+from kvservice.grpc.steps import Caller, Fields
 from kvservice.grpc.waits import seconds_of
 from redan.kv.v1 import kv_pb2
 
@@ -42,28 +43,28 @@ class ListCalls:
         self._backend = backend
         self._config = backend.config
 
-    async def push(self, request: kv_pb2.ListPushRequest, context: CallContext) -> kv_pb2.ListPushResponse:
+    def push(self, request: kv_pb2.ListPushRequest, caller: Caller) -> Steps[Fields]:
         """RPUSH, LPUSH, RPUSHX or LPUSHX."""
         key = check_key(request.key, "key", self._config)
         command = b"RPUSH" if known(INTO, request.end, "end") == b"RIGHT" else b"LPUSH"
         if request.if_present:
             command += b"X"
         args = [command, key, *check_values(request.values[:], "values", self._config)]
-        length = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.ListPushResponse(header=self._backend.header_for(context), length=length)
+        length = integer_of((yield caller.once(request, args)))
+        return {"length": length}
 
-    async def pop(self, request: kv_pb2.ListPopRequest, context: CallContext) -> kv_pb2.ListPopResponse:
+    def pop(self, request: kv_pb2.ListPopRequest, caller: Caller) -> Steps[Fields]:
         """LMPOP or BLMPOP."""
         keys = check_keys(request.keys[:], self._config)
         end = known(OUT_OF, request.end, "end")
         args = [b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % (request.count or 1)]
         args = [b"BLMPOP", seconds_of(request.wait), *args] if request.HasField("wait") else [b"LMPOP", *args]
-        popped = list_of(await self._backend.once(context, request, args))
+        popped = list_of((yield caller.once(request, args)))
         self._backend.check_size(popped)
         key, values = popped or (None, [])
-        return kv_pb2.ListPopResponse(header=self._backend.header_for(context), key=key, values=values)
+        return {"key": key, "values": values}
 
-    async def move(self, request: kv_pb2.ListMoveRequest, context: CallContext) -> kv_pb2.ListMoveResponse:
+    def move(self, request: kv_pb2.ListMoveRequest, caller: Caller) -> Steps[Fields]:
         """LMOVE or BLMOVE."""
         check_not_empty(request, "source")
         args = [
@@ -73,28 +74,28 @@ class ListCalls:
             known(INTO, request.destination_end, "destination_end"),
         ]
         args = [b"BLMOVE", *args, seconds_of(request.wait)] if request.HasField("wait") else [b"LMOVE", *args]
-        value = bytes_of(await self._backend.once(context, request, args))
-        return kv_pb2.ListMoveResponse(header=self._backend.header_for(context), value=value)
+        value = bytes_of((yield caller.once(request, args)))
+        return {"value": value}
 
-    async def range(self, request: kv_pb2.ListRangeRequest, context: CallContext) -> kv_pb2.ListRangeResponse:
+    def range(self, request: kv_pb2.ListRangeRequest, caller: Caller) -> Steps[Fields]:
         """LRANGE."""
         args = [b"LRANGE", check_key(request.key, "key", self._config), *_bounds(request)]
-        values = list_of(await self._backend.read(context, request, args))
+        values = list_of((yield caller.read(request, args)))
         self._backend.check_size(values)
-        return kv_pb2.ListRangeResponse(header=self._backend.header_for(context), values=values)
+        return {"values": values}
 
-    async def length(self, request: kv_pb2.ListLengthRequest, context: CallContext) -> kv_pb2.ListLengthResponse:
+    def length(self, request: kv_pb2.ListLengthRequest, caller: Caller) -> Steps[Fields]:
         """LLEN."""
         key = check_key(request.key, "key", self._config)
-        length = integer_of(await self._backend.read(context, request, [b"LLEN", key]))
-        return kv_pb2.ListLengthResponse(header=self._backend.header_for(context), length=length)
+        length = integer_of((yield caller.read(request, [b"LLEN", key])))
+        return {"length": length}
 
-    async def trim(self, request: kv_pb2.ListTrimRequest, context: CallContext) -> kv_pb2.ListTrimResponse:
+    def trim(self, request: kv_pb2.ListTrimRequest, caller: Caller) -> Steps[Fields]:
         """LTRIM."""
         check_not_empty(request, "key")
         args = [b"LTRIM", check_key(request.key, "key", self._config), *_bounds(request)]
-        succeeded(await self._backend.once(context, request, args))
-        return kv_pb2.ListTrimResponse(header=self._backend.header_for(context))
+        succeeded((yield caller.once(request, args)))
+        return {}
 
 
 def _bounds(request: kv_pb2.ListRangeRequest | kv_pb2.ListTrimRequest) -> list[bytes]:

@@ -8,15 +8,16 @@ Reference: redan/kv/v1/kv.proto; commands/internal/locks, dispatch/clients/lock_
 from __future__ import annotations
 
 from asyncio import get_running_loop
+from functools import partial
 
 from kvservice.commands.internal.locks import GET, LOCK, UNLOCK
 from kvservice.errors import LeaseNotFound
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_key, integer_of, lease_number, list_of, ttl_ms
 from kvservice.grpc.lease_access import Use, check_lease
-from kvservice.grpc.session import ApiSession
+from kvservice.grpc.session import ApiSession, Steps
 from kvservice.grpc.status import InvalidField
+from kvservice.grpc.steps import Caller, Fields
 from kvservice.node.commands.lock_waits import WAIT
 from redan.kv.v1 import kv_pb2
 
@@ -38,18 +39,18 @@ class LockCalls:
             raise InvalidField("name", "is required")
         return check_key(name, "name", self._backend.config)
 
-    async def lock(self, request: kv_pb2.LockRequest, context: CallContext) -> kv_pb2.LockResponse:
+    def lock(self, request: kv_pb2.LockRequest, caller: Caller) -> Steps[Fields]:
         """REDAN.LOCK, or REDAN.LOCK.WAIT."""
         name, lease = self._name(request.name), lease_number(request.lease_id)
-        await check_lease(self._backend, context, request.lease_id, Use.LOCK)
+        if caller.is_restricted:
+            yield partial(check_lease, self._backend, lease, Use.LOCK)
         if request.HasField("wait") and request.wait.ToNanoseconds():
-            token = await self._wait(context, name, lease, ttl_ms(request.wait, "wait"))
+            token = yield partial(self._wait, name, lease, ttl_ms(request.wait, "wait"))
         else:
-            token = integer_of(await self._backend.one(context, 0, [LOCK, name, lease, b""]))
-        return kv_pb2.LockResponse(header=self._backend.header_for(context), acquired=token > 0, token=token)
+            token = integer_of((yield [LOCK, name, lease, b""]))
+        return {"acquired": token > 0, "token": token}
 
-    async def _wait(self, context: CallContext, name: bytes, lease: bytes, milliseconds: int) -> int:
-        session = self._backend.session(context)
+    async def _wait(self, name: bytes, lease: bytes, milliseconds: int, session: ApiSession) -> int:
         session.require_command(WAIT, name, lease)
         timer = get_running_loop().call_later(milliseconds / 1000, _give_up, session)
         try:
@@ -58,20 +59,24 @@ class LockCalls:
             timer.cancel()
         return integer_of(reply)
 
-    async def unlock(self, request: kv_pb2.UnlockRequest, context: CallContext) -> kv_pb2.UnlockResponse:
+    def unlock(self, request: kv_pb2.UnlockRequest, caller: Caller) -> Steps[Fields]:
         """REDAN.UNLOCK."""
-        args = [UNLOCK, self._name(request.name), lease_number(request.lease_id)]
-        try:
-            await check_lease(self._backend, context, request.lease_id, Use.LOCK)
-        except LeaseNotFound:
-            return kv_pb2.UnlockResponse(header=self._backend.header_for(context), released=False)
-        released = integer_of(await self._backend.one(context, 0, args)) == 1
-        return kv_pb2.UnlockResponse(header=self._backend.header_for(context), released=released)
+        name, lease = self._name(request.name), lease_number(request.lease_id)
+        if caller.is_restricted and not (yield partial(self._may_unlock, lease)):
+            return {"released": False}
+        return {"released": integer_of((yield [UNLOCK, name, lease])) == 1}
 
-    async def get(self, request: kv_pb2.LockGetRequest, context: CallContext) -> kv_pb2.LockGetResponse:
+    async def _may_unlock(self, lease: bytes, session: ApiSession) -> bool:
+        """Return False if there is no such lease. Raise NoPermission."""
+        try:
+            await check_lease(self._backend, lease, Use.LOCK, session)
+        except LeaseNotFound:
+            return False
+        return True
+
+    def get(self, request: kv_pb2.LockGetRequest, caller: Caller) -> Steps[Fields]:
         """REDAN.LOCK.GET."""
         args = [GET, self._name(request.name)]
-        lease_id, token, waiting = list_of(await self._backend.one(context, 0, args, request.read_mode))
-        return kv_pb2.LockGetResponse(
-            header=self._backend.header_for(context), lease_id=lease_id, token=token, waiting=waiting
-        )
+        caller.choose(0, request.read_mode)
+        lease_id, token, waiting = list_of((yield args))
+        return {"lease_id": lease_id, "token": token, "waiting": waiting}

@@ -23,11 +23,12 @@ from kvservice.commands.internal.transactions import composed
 from kvservice.documents import spelling
 from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.grpc import replayed_json
-from kvservice.grpc.backend import Backend, Identified
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.commands import check_database, integer_of, list_of, refusal, succeeded
 from kvservice.grpc.decoded_memory import FIELD_BYTES, DecodedMemory
 from kvservice.grpc.status import InvalidField
+from kvservice.grpc.steps import Identified
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.keyspace.slots import SLOTS
 from kvservice.protocol.bulk_strings import leading_commands

@@ -1,7 +1,8 @@
 """The Pipeline call: a bidirectional stream of command batches, for high throughput.
 
 A reader task validates and submits batches while a writer sends their responses in the same order, so many batches can
-wait for the same commit.
+wait for the same commit. On the compiled server, a short batch of an idle stream wakes neither: it is submitted as it
+arrives, and a short response is sent as soon as the replies are there.
 
 Guarantees: each batch gets one response, in order, with one value per command. A stream error is reported after the
 responses to all earlier batches. A client that does not read is not read from: at most ``BATCHES_MAX`` batches, of
@@ -11,21 +12,17 @@ half of the room that is left for them (grpc/decoded_memory). A stream that is c
 and its client gets the status after the response that is being sent.
 From its first ``ordered`` batch on, a stream stops at a temporary failure (protocol/ordering, grpc/pipeline_order).
 Leaves to the caller: admitting the call and sending its status.
-
-Cost, with batches of 256 and 64-byte values: a SET takes 2 us in all, of which 470 ns is decoding,
-40 ns validation and 90 ns encoding the reply. Each batch adds about 300 us, so the call pays
-off from about 64 commands per batch. RESP in a bytes field would save a third, but would add a second format with its
-own validation to the API.
 """
 
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, Event, Future, Queue, Task, timeout, wait
 from collections import deque
+from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
+from typing import Any, Final, cast
 
 import grpc
 
@@ -33,11 +30,13 @@ from kvservice.errors import RedanError
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Decoder, Gate, send_headers
 from kvservice.grpc.commands import check_database, known, refusals
-from kvservice.grpc.encoding import encode_values
+from kvservice.grpc.encoding import BATCH, LONG_BYTES, encode_short_values, encode_values
+from kvservice.grpc.front_context import FrontContext
 from kvservice.grpc.pipeline_order import PipelineOrder, Refused, with_checks
 from kvservice.grpc.request_ids import age_ms_of
 from kvservice.grpc.session import IS_STALE, ApiSession, SessionEnded, Submitted
 from kvservice.grpc.status import InvalidField
+from kvservice.grpc.unsent import SHORT_BYTES_MAX
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
@@ -48,6 +47,8 @@ BATCHES_MAX: Final = 64
 BATCH_BYTES: Final = 16 * 1024 * 1024
 COMMANDS_MAX: Final = 10_000
 """A larger batch would hold the event loop for more than 20 ms."""
+AT_ONCE_BYTES_MAX: Final = 64 * 1024
+"""For a longer batch, waking the tasks costs next to nothing."""
 HEADER_BYTES: Final = 512
 """Space reserved in a response for the fields other than the values."""
 REFUSAL_BYTES: Final = 512
@@ -64,6 +65,7 @@ class Batch:
 
     batch_id: int
     size_bytes: int
+    decoded_bytes: int
     submitted: Submitted
     refused: Refused
     resent: list[Args] | None
@@ -98,6 +100,10 @@ class Pipeline:
         self._has_read = Event()
         self._may_check = True
         """Whether a further batch can be expected in time to check the reads before it."""
+        self._outstanding = 0
+        """How many submitted batches have not had their responses written."""
+        self._direct: Batch | None = None
+        """The only such batch, as long as the writer does not know of it."""
 
     async def serve(self) -> None:
         """Run the stream to its end. Raise the client's error, if any, or SessionEnded."""
@@ -108,26 +114,85 @@ class Pipeline:
         # CLIENT LIST shows a pipeline like a connection.
         sessions[session.id] = session
         reader: Task[None] = self._loop.create_task(self._read(session))
+        context = self._context if isinstance(self._context, FrontContext) else None
+        if context is not None:
+            session.on_complete = partial(self._respond_at_once, context, session)
+            context.take_at_once = partial(self._take_at_once, context, session, reader)
         try:
             await self._write(session)
         finally:
+            if context is not None:
+                session.on_complete = context.take_at_once = None
             sessions.pop(session.id, None)
             reader.cancel()
             self._gate.requests.give_back(self._bytes)
             self._give_back_decoded(self._decoded_bytes)
+
+    def _take_at_once(self, context: FrontContext, session: ApiSession, reader: Task[None], raw: bytes) -> bool:
+        """Submit a short batch of an idle stream, and return whether it is one. Hot path."""
+        if self._outstanding or len(raw) > AT_ONCE_BYTES_MAX or session.is_closed or self._gate.requests.is_full:
+            return False
+        try:
+            decoded_bytes = _DECODER.memory_of(raw, self._decoded.fields_max)
+            if self._decoded.must_wait(decoded_bytes):
+                return False
+            self._direct = batch = _without_waiting(self._submit(session, raw, decoded_bytes))
+        except Exception as exception:
+            context.take_at_once = None
+            reader.cancel()
+            self._batches.put_nowait(self._gate.as_error("Pipeline", exception))
+            return True
+        if batch.submitted.replies.done():
+            self._respond_at_once(context, session)
+        elif session.holds:
+            # The deadline may end the hold without replies.
+            self._leave_to_writer()
+        return True
+
+    def _respond_at_once(self, context: FrontContext, session: ApiSession) -> None:
+        """Send the response to the batch that was taken at once, if it is short and the client reads. Hot path."""
+        batch = self._direct
+        if batch is None or session.is_closed:
+            return
+        # The writer meets the same error, and reports it.
+        with suppress(Exception):
+            if batch.resent is None and session.kept_bytes <= LONG_BYTES and context.unsent_bytes <= LONG_BYTES:
+                self._answer_next()
+                assert batch.response is not None
+                size_bytes, limit_bytes = size_of(batch.response), self._gate.message_bytes_max - HEADER_BYTES
+                may_encode = size_bytes <= SHORT_BYTES_MAX or (
+                    size_bytes <= LONG_BYTES and self._gate.unsent.claim(size_bytes)
+                )
+                if may_encode and (values := encode_short_values(batch.response, limit_bytes)) is not None:
+                    context.write_at_once(self._head_of(batch) + values)
+                    self._direct = None
+                    self._give_back_decoded(batch.decoded_bytes)
+                    self._end(session, batch)
+        self._leave_to_writer()
+
+    def _leave_to_writer(self) -> None:
+        if (batch := self._direct) is not None:
+            self._direct = None
+            self._batches.put_nowait(self._watched(batch))
+
+    def _watched(self, batch: Batch) -> Batch:
+        """Return a batch for the writer. Its commands are freed when it has its replies, whenever those are sent."""
+        batch.submitted.replies.add_done_callback(partial(self._give_back_decoded, batch.decoded_bytes))
+        return batch
 
     async def _read(self, session: ApiSession) -> None:
         receive, put = self._gate.requests.receive, self._batches.put
         try:
             while True:
                 raw: object = await receive(self._context)
+                self._leave_to_writer()
                 if not isinstance(raw, bytes):  # grpc.aio.EOF
                     self._may_check = False
                     self._has_read.set()
                     await put(None)
                     return
                 decoded_bytes = _DECODER.memory_of(raw, self._decoded.fields_max)
-                await put(await self._submit(session, raw, decoded_bytes))
+                await put(self._watched(await self._submit(session, raw, decoded_bytes)))
                 # An idle stream must not keep its last batch.
                 size_bytes, raw = len(raw), None
                 # Backpressure: wait until the writer has sent earlier responses. A batch that was read and is not
@@ -165,6 +230,10 @@ class Pipeline:
         """Decode a batch once there is room for it, check it and submit it."""
         size_bytes = len(raw)
         self._take(size_bytes)
+        # The reader has not waited for room after a batch that was taken at once.
+        while self._outstanding and session.kept_bytes >= self._backend.config.output_buffer_bytes_max:
+            self._room.clear()
+            await self._room.wait()
         await self._decoded.take(decoded_bytes)
         self._decoded_bytes += decoded_bytes
         request, commands, request_ids = _read_batch(raw)
@@ -204,8 +273,8 @@ class Pipeline:
         else:
             submitted = Submitted([], self._backend.machine.index, self._loop.create_future())
             submitted.replies.set_result([])
-        submitted.replies.add_done_callback(partial(self._give_back_decoded, decoded_bytes))
-        self._unanswered.append(Batch(request.batch_id, size_bytes, submitted, refused, resent))
+        self._outstanding += 1
+        self._unanswered.append(Batch(request.batch_id, size_bytes, decoded_bytes, submitted, refused, resent))
         self._has_read.set()
         return self._unanswered[-1]
 
@@ -244,18 +313,25 @@ class Pipeline:
         limit_bytes, unsent = self._gate.message_bytes_max - HEADER_BYTES, self._gate.unsent
         size_bytes = size_of(replies)
         await unsent.wait_to_encode(self._context, min(size_bytes, limit_bytes), is_stream=True)
-        head = kv_pb2.PipelineResponse(header=self._backend.header(batch.submitted.index), batch_id=batch.batch_id)
-        message = await encode_values(replies, limit_bytes, head.SerializeToString())
+        message = await encode_values(replies, limit_bytes, self._head_of(batch))
         # The server makes another copy, and the client may never read it.
         replies.clear()
         await unsent.write(self._context, message)
+        self._end(session, batch)
+        return True
+
+    def _head_of(self, batch: Batch) -> bytes:
+        return BATCH.encode({"batch_id": batch.batch_id}, self._backend.encoded_header(batch.submitted.index))
+
+    def _end(self, session: ApiSession, batch: Batch) -> None:
+        """Release what a batch holds, once its response is written."""
+        self._outstanding -= 1
         session.release(batch.submitted.replies)
         if self._last is batch.submitted.replies:
             self._last = None
         self._bytes -= batch.size_bytes
         self._gate.requests.give_back(batch.size_bytes)
         self._room.set()
-        return True
 
     def _answer_next(self) -> None:
         """Make the response to the oldest unanswered batch, whose replies have come."""
@@ -284,6 +360,16 @@ class Pipeline:
                     self._answer_next()
                 return
         self._may_check = False
+
+
+def _without_waiting(submitting: Coroutine[Any, Any, Batch]) -> Batch:
+    """Return the result of a coroutine that is known to have nothing to wait for."""
+    try:
+        submitting.send(None)
+    except StopIteration as end:
+        return cast("Batch", end.value)
+    submitting.close()
+    raise AssertionError("a batch of an idle stream has had to wait")
 
 
 def _read_batch(raw: bytes) -> tuple[kv_pb2.PipelineRequest, list[Args], list[str]]:

@@ -10,6 +10,7 @@ Reference: commands/internal/key_ranges.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from kvservice.commands.internal.key_ranges import (
@@ -27,11 +28,12 @@ from kvservice.commands.internal.key_ranges import (
     prefix_end,
 )
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_database, check_key, check_range, integer_of, list_of, succeeded
 from kvservice.grpc.page_tokens import new_token, place_in
 from kvservice.grpc.scan import PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX
+from kvservice.grpc.session import Steps
 from kvservice.grpc.status import InvalidField
+from kvservice.grpc.steps import Caller, Fields
 from redan.kv.v1 import kv_pb2
 
 RENEWED_MS: Final = 600_000
@@ -64,11 +66,11 @@ class RangeCalls:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
 
-    async def range(self, request: kv_pb2.RangeRequest, context: CallContext) -> kv_pb2.RangeResponse:
+    def range(self, request: kv_pb2.RangeRequest, caller: Caller) -> Steps[Fields]:
         """Return a page of keys."""
         if request.limit > PAGE_SIZE_MAX:
             raise InvalidField("limit", f"must be between 0 and {PAGE_SIZE_MAX}, got {request.limit}")
-        listing = _listing_of(request, self._backend)._replace(reverse=request.reverse)
+        listing = _listing_of(request, self._backend, reverse=request.reverse)
         left = listing
         if request.page_token:
             left = listing.behind(place_in(self._backend, request.page_token, listing.asked))
@@ -80,49 +82,49 @@ class RangeCalls:
             KEYS if request.keys_only else VALUES,
             DOWN if request.reverse else UP,
         ]
-        place, *page = list_of(await self._backend.read(context, request, args))
-        return kv_pb2.RangeResponse(
-            header=self._backend.header_for(context),
-            entries=[_entry_of(*page[at : at + 3]) for at in range(0, len(page), 3)],
-            next_page_token="" if place is None else new_token(self._backend, listing.asked, place),
-        )
+        place, *page = list_of((yield caller.read(request, args)))
+        return {
+            "entries": _entries_of(page),
+            "next_page_token": "" if place is None else new_token(self._backend, listing.asked, place),
+        }
 
-    async def delete_range(
-        self, request: kv_pb2.DeleteRangeRequest, context: CallContext
-    ) -> kv_pb2.DeleteRangeResponse:
+    def delete_range(self, request: kv_pb2.DeleteRangeRequest, caller: Caller) -> Steps[Fields]:
         """Remove the keys of a range."""
         if request.limit > DELETED_MAX:
             raise InvalidField("limit", f"must be between 0 and {DELETED_MAX}, got {request.limit}")
         if request.WhichOneof("keys") is None:
             raise InvalidField("keys", "one of prefix and range is required")
         listing = _listing_of(request, self._backend)
-        await self._put_in_order(context, listing)
+        yield from self._put_in_order(caller, listing)
         args = [DELETE_RANGE, listing.first, listing.end or b"", b"%d" % request.limit]
-        deleted = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.DeleteRangeResponse(header=self._backend.header_for(context), deleted=deleted)
+        deleted = integer_of((yield caller.once(request, args)))
+        return {"deleted": deleted}
 
-    async def _put_in_order(self, context: CallContext, listing: Listing) -> None:
+    def _put_in_order(self, caller: Caller, listing: Listing) -> Steps[None]:
         """Make every node build its ordered key index if it may lack one, and wait until the leader has it."""
         machine = self._backend.machine
         db = machine.databases[listing.database]
         if db.range_logged_ms > machine.clock.stamp_ms - RENEWED_MS or db.key_count <= AT_ONCE_KEYS:
             return
+        caller.choose(listing.database)
         for command in (IN_ORDER, ORDERED):
-            args = [command, listing.first, listing.end or b""]
-            succeeded(await self._backend.one(context, listing.database, args))
+            succeeded((yield [command, listing.first, listing.end or b""]))
 
 
-def _listing_of(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest, backend: Backend) -> Listing:
+def _listing_of(
+    request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest, backend: Backend, *, reverse: bool = False
+) -> Listing:
     """Return the key range of a request; all keys if it names none. Raise InvalidField."""
     database, config = check_database(request.database, backend.machine), backend.config
     if request.WhichOneof("keys") == "range":
-        return Listing(database, *check_range(request.range, config))
+        return Listing(database, *check_range(request.range, config), reverse)
     prefix = check_key(request.prefix, "prefix", config)
-    return Listing(database, prefix, prefix_end(prefix))
+    return Listing(database, prefix, prefix_end(prefix), reverse)
 
 
-def _entry_of(type_name: Any, key: Any, value: Any) -> kv_pb2.RangeEntry:
-    is_omitted = value == TOO_LONG
-    return kv_pb2.RangeEntry(
-        key=key, type=type_name.decode(), value=None if is_omitted else value, value_omitted=is_omitted
-    )
+def _entries_of(page: list[Any]) -> Iterable[tuple[Any, ...]]:
+    """Return the fields of a RangeEntry for each type, key and value."""
+    entries = zip(page[1::3], page[::3], page[2::3], strict=True)
+    if TOO_LONG not in page[2::3]:
+        return entries
+    return [(key, kind, None, True) if value == TOO_LONG else (key, kind, value) for key, kind, value in entries]

@@ -52,6 +52,11 @@ class RequestMemory:
         self._turns = Semaphore(self._user_turns_max + 1)
         """One more than a user may take, so that calls which send nothing do not hold up other users."""
 
+    @property
+    def is_full(self) -> bool:
+        """Whether readers have to wait for room."""
+        return self._backpressure.is_full
+
     def take(self, size_bytes: int, earlier_bytes: int = 0) -> None:
         """Reserve memory for a request, or for a further part. Hot path. Raise Overloaded if others leave no room."""
         is_short = earlier_bytes + size_bytes <= SHORT_REQUEST_BYTES

@@ -7,13 +7,16 @@ Leaves to the caller: sending the pages.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple, cast
 
 from kvservice.errors import CrossSlot
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.commands import bytes_of, check_database, check_key, succeeded
+from kvservice.grpc.commands import bytes_of, check_database, check_key, list_of, succeeded
 from kvservice.grpc.page_tokens import new_token, place_in
-from kvservice.grpc.session import ApiSession
+from kvservice.grpc.responses import Layout
+from kvservice.grpc.session import ApiSession, Steps
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.reply import Reply
 from redan.kv.v1 import kv_pb2
@@ -26,6 +29,7 @@ PAGE_BYTES: Final = 2 * 1024 * 1024
 Together they stay under the 4 MiB that clients accept by default, unless a single key is longer.
 """
 CURSOR_BYTES: Final = 8
+STREAMED_PAGE: Final = Layout(kv_pb2.DESCRIPTOR.message_types_by_name["ScanStreamResponse"])
 
 
 class ScanQuery(NamedTuple):
@@ -42,7 +46,8 @@ class ScanQuery(NamedTuple):
 class Page(NamedTuple):
     """One page of keys and the next cursor, which is 0 at the end."""
 
-    entries: list[kv_pb2.ScanEntry]
+    entries: Sequence[object]
+    """Each is a key, or the fields of a ScanEntry."""
     cursor: int
     log_index: int
     """The log index at which the keys were listed. Their values may be newer."""
@@ -84,52 +89,46 @@ def cursor_in(backend: Backend, token: str, asked: bytes) -> int:
     return int.from_bytes(place)
 
 
-async def read_page(session: ApiSession, query: ScanQuery) -> Page:
-    """Return the page at the scan's cursor. The session must have the scan's database selected."""
-    cursor, keys = await _scan(session, query, query.page_size)
+def read_page(query: ScanQuery, last_index: Callable[[], int]) -> Steps[Page]:
+    """Return the page at the scan's cursor. ``last_index`` returns the log index of the last reply."""
+    cursor, keys = yield from _scan(query, query.page_size)
     size = query.page_size
     while size > 1 and sum(map(len, keys)) > PAGE_BYTES:
         # The keys are too long for one page, so retry with fewer. SCAN is read-only, so a retry only costs time.
         size //= min(8, size)
-        cursor, keys = await _scan(session, query, max(1, size))
-    index = session.answered_index
+        cursor, keys = yield from _scan(query, max(1, size))
+    index = last_index()
     if not query.with_values or not keys:
-        return Page([kv_pb2.ScanEntry(key=key) for key in keys], cursor, index)
-    values = await _values_of(session, keys, by_key=query.has_shards)
-    entries: list[kv_pb2.ScanEntry] = []
+        return Page(keys, cursor, index)
+    values = yield partial(_values_of, keys, by_key=query.has_shards)
+    entries: list[tuple[bytes, bytes | None, bool]] = []
     total = 0
     for key, item in zip(keys, values, strict=True):
         value = bytes_of(item)
-        total += len(value or b"")
-        if value is not None and total > PAGE_BYTES:
-            total -= len(value)
-            entries.append(kv_pb2.ScanEntry(key=key, value_omitted=True))
+        if value is not None and total + len(value) > PAGE_BYTES:
+            entries.append((key, None, True))
         else:
-            entries.append(kv_pb2.ScanEntry(key=key, value=value))
+            total += len(value or b"")
+            entries.append((key, value, False))
     return Page(entries, cursor, index)
 
 
-async def _values_of(session: ApiSession, keys: list[bytes], *, by_key: bool) -> list[Reply]:
+async def _values_of(keys: list[bytes], session: ApiSession, *, by_key: bool) -> list[Reply]:
     """Read strings in one command, or in one for each key, since with shards a command's keys must share a slot."""
     replies = await session.run([[b"MGET", key] for key in keys] if by_key else [[b"MGET", *keys]])
     try:
         return [value for reply in replies for value in cast("list[Reply]", succeeded(reply))]
     except CrossSlot:
         # The cluster has been prepared for shards meanwhile.
-        return await _values_of(session, keys, by_key=True)
+        return await _values_of(keys, session, by_key=True)
 
 
-async def _scan(session: ApiSession, query: ScanQuery, count: int) -> tuple[int, list[bytes]]:
+def _scan(query: ScanQuery, count: int) -> Steps[tuple[int, list[bytes]]]:
     args = [b"SCAN", b"%d" % query.cursor, b"COUNT", b"%d" % count]
     if query.match:
         args += [b"MATCH", query.match]
-    [reply] = await session.run([args])
-    pair = succeeded(reply)
-    assert isinstance(pair, list)
-    cursor, keys = pair
-    assert isinstance(cursor, bytes)
-    assert isinstance(keys, list)
-    return int(cursor), keys  # type: ignore[return-value]  # SCAN answers keys
+    cursor, keys = list_of((yield args))
+    return int(cursor), keys
 
 
 def _asked(database: int, match: bytes) -> bytes:

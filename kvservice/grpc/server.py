@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from functools import cache
+from functools import cache, partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
@@ -39,7 +39,7 @@ from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import Overloaded
 from kvservice.grpc import migration, repair, shards
-from kvservice.grpc.backend import Backend
+from kvservice.grpc.backend import Backend, Declared
 from kvservice.grpc.backup import BackupService
 from kvservice.grpc.calls import Gate, bidirectional, server_streaming, unary
 from kvservice.grpc.change_feed import ChangeFeedService
@@ -60,6 +60,7 @@ from kvservice.grpc.ranges import RangeCalls
 from kvservice.grpc.request_memory import RequestMemory
 from kvservice.grpc.sets import SetCalls
 from kvservice.grpc.sorted_sets import SortedSetCalls
+from kvservice.grpc.steps import Declaration
 from kvservice.grpc.unauthenticated import CALLS_MAX, UnauthenticatedCalls
 from kvservice.grpc.unsent import UnsentAnswers
 from kvservice.node.this_node import ThisNode
@@ -93,6 +94,7 @@ IDLE_MS: Final = 300_000
 authenticated. A client's library connects again at its next call."""
 STOP_SECONDS: Final = 2.0
 """The grace period for running calls at shutdown."""
+KEY_VALUE: Final = kv_pb2.DESCRIPTOR.services_by_name["KVService"]
 REFLECTION_V1: Final = "grpc.reflection.v1.ServerReflection"
 
 log = Log("grpc")
@@ -149,7 +151,6 @@ class ApiServer:
         self._ids = ids
         self._timers = timers
         self._client = client
-        self._router = router
         self._backpressure = backpressure
         self._divergence = divergence
         self._connections = connections
@@ -175,6 +176,7 @@ class ApiServer:
         self._vitals = vitals
         self._servers: list[grpc.aio.Server | FrontServer] = []
         self._backend: Backend | None = None
+        self._declared: list[Declared] = []
         self._fast_path: FastPath | None = None
         status.on_removed.append(self._removed)
         status.on_cut_off.append(self._ask_clients_to_reconnect)
@@ -196,6 +198,7 @@ class ApiServer:
         )
         self.gate.open_call = backend.open_call
         key_value = KeyValueService(backend, self.gate, loop)
+        self._declared = _declared_calls(key_value, backend)
         change_feed = ChangeFeedService(self._status, self._client, self._divergence, backend, loop)
         cluster = ClusterService(
             self._config,
@@ -239,18 +242,14 @@ class ApiServer:
         register(as_server(server))
         assert self._backend is not None
         self._fast_path = FastPath(
-            self._machine,
-            self._this_node,
-            self._status,
-            self._ids,
-            self._timers,
-            self._router,
-            self._connections,
+            server,
             self._backend,
             self.gate,
+            self._declared,
+            self._ids,
+            self._timers,
+            self._connections,
             asyncio.get_running_loop(),
-            server.find,
-            server.flush_soon,
         )
         server.take_fast_path = self._fast_path.take
         server.front.hold = self._this_node.buffers.hold
@@ -314,8 +313,8 @@ class ApiServer:
         names = [
             _register(
                 server,
-                kv_pb2.DESCRIPTOR.services_by_name["KVService"],
-                _key_value_calls(self.gate, key_value, change_feed, backend),
+                KEY_VALUE,
+                _key_value_calls(self.gate, self._declared, key_value, change_feed, backend),
             ),
             _register(
                 server,
@@ -340,8 +339,13 @@ class ApiServer:
 
     def _removed(self, _is_repeated: bool) -> None:
         self._ask_clients_to_reconnect()
+        self._end_calls()
+
+    def _end_calls(self) -> None:
         if self._backend is not None:
             self._backend.end_all()
+        if self._fast_path is not None:
+            self._fast_path.batches.end_all()
 
     def _ask_clients_to_reconnect(self) -> None:
         """Let a load balancer choose a node again; running calls go on. grpc.aio cannot do this."""
@@ -355,18 +359,13 @@ class ApiServer:
         if not servers:
             return
         self._health.stop()
-        assert self._backend is not None
         stopped = asyncio.gather(*(server.stop(STOP_SECONDS) for server in servers))
-        self._backend.end_all()
-        if self._fast_path is not None:
-            self._fast_path.end_all()
+        self._end_calls()
         await stopped
 
 
-def _key_value_calls(
-    gate: Gate, service: KeyValueService, change_feed: ChangeFeedService, backend: Backend
-) -> Mapping[str, Any]:
-    """Return a handler factory for each method of KVService."""
+def _declared_calls(service: KeyValueService, backend: Backend) -> list[Declared]:
+    """Return the unary methods of KVService."""
     hash_expiry = HashExpiryCalls(backend)
     hashes, lists, sets, sorted_sets = (
         HashCalls(backend),
@@ -376,7 +375,7 @@ def _key_value_calls(
     )
     ranges = RangeCalls(backend)
     leases, locks = LeaseCalls(backend), LockCalls(backend)
-    calls = {
+    calls: dict[str, Declaration] = {
         "Get": service.get,
         "Set": service.set,
         "Delete": service.delete,
@@ -433,8 +432,15 @@ def _key_value_calls(
         "Range": ranges.range,
         "DeleteRange": ranges.delete_range,
     }
+    return [Declared(KEY_VALUE.methods_by_name[name], steps) for name, steps in calls.items()]
+
+
+def _key_value_calls(
+    gate: Gate, declared: list[Declared], service: KeyValueService, change_feed: ChangeFeedService, backend: Backend
+) -> Mapping[str, Any]:
+    """Return a handler factory for each method of KVService."""
     handlers: dict[str, Any] = {
-        name: lambda method, call=call: unary(gate, method, call) for name, call in calls.items()
+        each.method.name: partial(unary, gate, call=partial(backend.serve, each)) for each in declared
     }
     handlers["ScanStream"] = lambda method: server_streaming(gate, method, service.scan_stream)
     handlers["Watch"] = lambda method: server_streaming(gate, method, change_feed.watch)

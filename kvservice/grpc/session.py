@@ -10,15 +10,16 @@ States: open → closed. Replies delivered after closing are dropped, so the cli
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, Future, Task, current_task
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.status import Timers, UniqueIds
 from kvservice.errors import DeadlinePassed, NoPermission, OutcomeUnknownError, RedanError
 from kvservice.grpc.commands import known
+from kvservice.grpc.convert import ReplyDropped
 from kvservice.grpc.indexed_session import IndexedSession
 from kvservice.grpc.request_ids import Retry, once, owner_prefix
 from kvservice.grpc.unsent import SHORT_BYTES_MAX
@@ -30,6 +31,11 @@ from kvservice.protocol.session import Kind, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
 from redan.kv.v1 import kv_pb2
+
+Result = TypeVar("Result")
+Step: TypeAlias = Args | Callable[["ApiSession"], Awaitable[Any]]
+Steps: TypeAlias = Generator[Step, Any, Result]
+"""Yields commands, and is sent their replies (grpc/steps)."""
 
 RESPONSE_SHARE: Final = 0.1
 """The share of a call's timeout that is reserved for the response to reach the client."""
@@ -59,6 +65,11 @@ def start_timeout(seconds: float) -> float:
     return seconds - min(seconds * RESPONSE_SHARE, RESPONSE_SECONDS_MAX)
 
 
+def retry_of(age_ms: int, due_s: float, timers: Timers, machine: Machine) -> Retry:
+    """Describe a retry that has just arrived, and that may be started until ``due_s``."""
+    return Retry(age_ms, due_s - timers.now() + RESPONSE_SECONDS_MAX, timers.wall_clock_ms(), machine.level)
+
+
 class Submitted:
     """A batch of commands that has been submitted."""
 
@@ -83,6 +94,8 @@ class ApiSession(IndexedSession[Submitted]):
     """The task that serves the call. It is cancelled if the session is closed from outside."""
     error_when_closed: RedanError | None = None
     """What the client gets in that case, if not SessionEnded."""
+    on_complete: Callable[[], None] | None = None
+    """Called when a batch has its replies, perhaps while an entry is applied. It must not raise."""
 
     def __init__(
         self,
@@ -161,11 +174,9 @@ class ApiSession(IndexedSession[Submitted]):
 
         ``age_ms`` is 0 unless it is a retry. Raise InvalidField, RequestIdExpired.
         """
-        retry = None
-        if age_ms:
-            # A stream's deadline is for all its batches, and says nothing about the delay of one.
-            timeout_s = inf if self.sends_pipelines else self.due_s - self._timers.now() + RESPONSE_SECONDS_MAX
-            retry = Retry(age_ms, timeout_s, self._timers.wall_clock_ms(), self._machine.level)
+        # A stream's deadline is for all its batches, and says nothing about the delay of one.
+        due_s = inf if self.sends_pipelines else self.due_s
+        retry = retry_of(age_ms, due_s, self._timers, self._machine) if age_ms else None
         return once(self._this_node.table, command, request_id, field, owner_prefix(self.user), retry)
 
     def end_in(self, seconds: float) -> None:
@@ -179,6 +190,14 @@ class ApiSession(IndexedSession[Submitted]):
             (self.check if self.sends_pipelines else self.require_command)(b"SELECT", b"%d" % database)
         self.db = database
 
+    def choose(self, database: int, is_stale: bool | None) -> None:
+        """Set the database and the read mode, if they differ. No command may be pending. Raise NoPermission."""
+        if database != self.db:
+            self.select(database)
+        if is_stale is not self.is_stale:
+            self.is_stale = is_stale
+            self.update_flags()
+
     def read_as(self, read_mode: kv_pb2.ReadMode) -> None:
         """Set the read mode for later commands. No command may be pending. Raise InvalidField."""
         self.is_stale = known(IS_STALE, read_mode, "read_mode")
@@ -187,6 +206,16 @@ class ApiSession(IndexedSession[Submitted]):
     def run(self, commands: list[Args]) -> Future[list[Reply]]:
         """Submit a non-empty list of non-empty commands, and return the future of their replies."""
         return self.submit(commands).replies
+
+    async def follow(self, steps: Steps[Result]) -> Result:
+        """Run the steps of a declaration in the session's database and read mode, and return their result."""
+        result = None
+        while True:
+            try:
+                step = steps.send(result)
+            except StopIteration as end:
+                return cast("Result", end.value)
+            result = await step(self) if callable(step) else (await self.run([step]))[0]
 
     def submit(self, commands: list[Args]) -> Submitted:
         """Like ``run``, for a caller that has several batches outstanding and needs the index of each."""
@@ -224,10 +253,16 @@ class ApiSession(IndexedSession[Submitted]):
             # A copy, because a pipeline changes the list, and whoever has delivered it may still use it.
             submission.replies.set_result(replies[:])
         if self.coming_bytes or size_of(replies) > SHORT_BYTES_MAX:
-            self.coming_bytes = 0
-            self._kept[submission.replies] = memory_bytes = memory_of(replies)
-            self.kept_bytes += memory_bytes
-            self._count_buffers()
+            self.keep(submission.replies, replies)
+        if self.on_complete is not None:
+            self.on_complete()
+
+    def keep(self, submission: Future[list[Reply]], replies: list[Reply]) -> None:
+        """Account for replies until they are released. The client memory limit may close the session."""
+        self.coming_bytes = 0
+        self._kept[submission] = memory_bytes = memory_of(replies)
+        self.kept_bytes += memory_bytes
+        self._count_buffers()
 
     def release(self, submission: Future[list[Reply]]) -> None:
         """Release the memory accounted for a batch's replies, once they have been sent."""
@@ -264,6 +299,10 @@ class ApiSession(IndexedSession[Submitted]):
             self._kill()
             self.forget()
 
+    def error_after_kill(self) -> RedanError:
+        """Return what the client gets because the session was closed from outside."""
+        return ReplyDropped() if self.is_evicted else self.error_when_closed or SessionEnded()
+
     def _kill(self) -> None:
         self.is_killed = self.is_closed = True
         # A task that closes its own session would be cancelled only later, while it sends the status.
@@ -274,7 +313,7 @@ class ApiSession(IndexedSession[Submitted]):
         """Close the session and cancel its outstanding batches."""
         self.is_closed = True
         self.due_s = 0.0
-        self.task, self.rechecks = None, ()
+        self.task, self.rechecks, self.on_complete = None, (), None
         for _count, submitted in self.waiting:
             submitted.replies.cancel()
         self.waiting.clear()

@@ -10,9 +10,10 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_key, check_keys, check_not_empty, check_values, integer_of, known, list_of
 from kvservice.grpc.scan_members import read_members
+from kvservice.grpc.session import Steps
+from kvservice.grpc.steps import Caller, Fields
 from redan.kv.v1 import kv_pb2
 
 OPERATIONS: Final = {
@@ -29,57 +30,57 @@ class SetCalls:
         self._backend = backend
         self._config = backend.config
 
-    async def add(self, request: kv_pb2.SetAddRequest, context: CallContext) -> kv_pb2.SetAddResponse:
+    def add(self, request: kv_pb2.SetAddRequest, caller: Caller) -> Steps[Fields]:
         """SADD."""
         key = check_key(request.key, "key", self._config)
         args = [b"SADD", key, *check_values(request.members[:], "members", self._config)]
-        added = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.SetAddResponse(header=self._backend.header_for(context), added=added)
+        added = integer_of((yield caller.once(request, args)))
+        return {"added": added}
 
-    async def remove(self, request: kv_pb2.SetRemoveRequest, context: CallContext) -> kv_pb2.SetRemoveResponse:
+    def remove(self, request: kv_pb2.SetRemoveRequest, caller: Caller) -> Steps[Fields]:
         """SREM."""
         key = check_key(request.key, "key", self._config)
         args = [b"SREM", key, *check_values(request.members[:], "members", self._config)]
-        removed = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.SetRemoveResponse(header=self._backend.header_for(context), removed=removed)
+        removed = integer_of((yield caller.once(request, args)))
+        return {"removed": removed}
 
-    async def contains(self, request: kv_pb2.SetContainsRequest, context: CallContext) -> kv_pb2.SetContainsResponse:
+    def contains(self, request: kv_pb2.SetContainsRequest, caller: Caller) -> Steps[Fields]:
         """SMISMEMBER."""
         key = check_key(request.key, "key", self._config)
         args = [b"SMISMEMBER", key, *check_values(request.members[:], "members", self._config)]
-        contained = map(bool, list_of(await self._backend.read(context, request, args)))
-        return kv_pb2.SetContainsResponse(header=self._backend.header_for(context), contained=contained)
+        contained = list_of((yield caller.read(request, args)))
+        return {"contained": contained}
 
-    async def members(self, request: kv_pb2.SetMembersRequest, context: CallContext) -> kv_pb2.SetMembersResponse:
+    def members(self, request: kv_pb2.SetMembersRequest, caller: Caller) -> Steps[Fields]:
         """SMEMBERS."""
         key = check_key(request.key, "key", self._config)
-        members = list_of(await self._backend.read(context, request, [b"SMEMBERS", key]))
+        members = list_of((yield caller.read(request, [b"SMEMBERS", key])))
         self._backend.check_size(members)
-        return kv_pb2.SetMembersResponse(header=self._backend.header_for(context), members=members)
+        return {"members": members}
 
-    async def scan(self, request: kv_pb2.SetScanRequest, context: CallContext) -> kv_pb2.SetScanResponse:
+    def scan(self, request: kv_pb2.SetScanRequest, caller: Caller) -> Steps[Fields]:
         """SSCAN."""
-        members, token = await read_members(self._backend, context, b"SSCAN", request)
-        return kv_pb2.SetScanResponse(header=self._backend.header_for(context), members=members, next_page_token=token)
+        members, token = yield from read_members(self._backend, caller, b"SSCAN", request)
+        return {"members": members, "next_page_token": token}
 
-    async def pop(self, request: kv_pb2.SetPopRequest, context: CallContext) -> kv_pb2.SetPopResponse:
+    def pop(self, request: kv_pb2.SetPopRequest, caller: Caller) -> Steps[Fields]:
         """SPOP."""
         check_not_empty(request, "key")
         args = [b"SPOP", check_key(request.key, "key", self._config), b"%d" % (request.count or 1)]
-        members = list_of(await self._backend.once(context, request, args))
+        members = list_of((yield caller.once(request, args)))
         self._backend.check_size(members)
-        return kv_pb2.SetPopResponse(header=self._backend.header_for(context), members=members)
+        return {"members": members}
 
-    async def combine(self, request: kv_pb2.SetCombineRequest, context: CallContext) -> kv_pb2.SetCombineResponse:
+    def combine(self, request: kv_pb2.SetCombineRequest, caller: Caller) -> Steps[Fields]:
         """SUNION, SINTER, SDIFF, or one of them with STORE."""
         keys = check_keys(request.keys[:], self._config)
         command = known(OPERATIONS, request.operation, "operation")
         if request.HasField("destination"):
             destination = check_key(request.destination, "destination", self._config)
             args = [command + b"STORE", destination, *keys]
-            count = integer_of(await self._backend.once(context, request, args))
-            return kv_pb2.SetCombineResponse(header=self._backend.header_for(context), count=count)
-        read = self._backend.wrapped(context, request, [command, *keys])
-        members = list_of(await self._backend.read(context, request, read))
+            count = integer_of((yield caller.once(request, args)))
+            return {"count": count}
+        read = caller.wrapped(request, [command, *keys])
+        members = list_of((yield caller.read(request, read)))
         self._backend.check_size(members)
-        return kv_pb2.SetCombineResponse(header=self._backend.header_for(context), count=len(members), members=members)
+        return {"count": len(members), "members": members}

@@ -7,12 +7,11 @@ Reference: redan/kv/v1/kv.proto.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from math import isnan
 from typing import Any, Final
 
 from kvservice.grpc.backend import Backend
-from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import (
     check_key,
     check_keys,
@@ -24,7 +23,9 @@ from kvservice.grpc.commands import (
     list_of,
     succeeded,
 )
+from kvservice.grpc.session import Steps
 from kvservice.grpc.status import InvalidField
+from kvservice.grpc.steps import Caller, Fields
 from kvservice.grpc.waits import seconds_of
 from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2
@@ -47,30 +48,27 @@ class SortedSetCalls:
         self._backend = backend
         self._config = backend.config
 
-    async def add(self, request: kv_pb2.SortedSetAddRequest, context: CallContext) -> kv_pb2.SortedSetAddResponse:
+    def add(self, request: kv_pb2.SortedSetAddRequest, caller: Caller) -> Steps[Fields]:
         """ZADD."""
         key = check_key(request.key, "key", self._config)
-        check_values([entry.member for entry in request.entries], "entries", self._config)
+        entries = request.entries[:]
+        members = check_values([entry.member for entry in entries], "entries", self._config)
         args = [b"ZADD", key, *known(CONDITIONS, request.condition, "condition"), b"CH"]
-        for position, entry in enumerate(request.entries):
-            args += (_number(entry.score, f"entries[{position}].score"), entry.member)
-        changed = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.SortedSetAddResponse(header=self._backend.header_for(context), changed=changed)
+        for position, entry in enumerate(entries):
+            args += (_number(entry.score, f"entries[{position}].score"), members[position])
+        changed = integer_of((yield caller.once(request, args)))
+        return {"changed": changed}
 
-    async def increment(
-        self, request: kv_pb2.SortedSetIncrementRequest, context: CallContext
-    ) -> kv_pb2.SortedSetIncrementResponse:
+    def increment(self, request: kv_pb2.SortedSetIncrementRequest, caller: Caller) -> Steps[Fields]:
         """ZINCRBY."""
         check_not_empty(request, "key")
         key = check_key(request.key, "key", self._config)
         member = check_value(request.member, "member", self._config)
         delta = _number(request.delta, "delta") if request.HasField("delta") else b"1"
-        score = succeeded(await self._backend.once(context, request, [b"ZINCRBY", key, delta, member]))
-        return kv_pb2.SortedSetIncrementResponse(header=self._backend.header_for(context), score=score)  # type: ignore[arg-type]
+        score = succeeded((yield caller.once(request, [b"ZINCRBY", key, delta, member])))
+        return {"score": score}
 
-    async def remove(
-        self, request: kv_pb2.SortedSetRemoveRequest, context: CallContext
-    ) -> kv_pb2.SortedSetRemoveResponse:
+    def remove(self, request: kv_pb2.SortedSetRemoveRequest, caller: Caller) -> Steps[Fields]:
         """ZREM, or ZREMRANGEBYRANK, ZREMRANGEBYSCORE or ZREMRANGEBYLEX."""
         key = check_key(request.key, "key", self._config)
         by = request.WhichOneof("range")
@@ -80,27 +78,26 @@ class SortedSetCalls:
             raise InvalidField("members", "cannot be combined with a range")
         else:
             args = [REMOVALS[by], key, *_bounds(request, self._config)]
-        removed = integer_of(await self._backend.once(context, request, args))
-        return kv_pb2.SortedSetRemoveResponse(header=self._backend.header_for(context), removed=removed)
+        removed = integer_of((yield caller.once(request, args)))
+        return {"removed": removed}
 
-    async def score(self, request: kv_pb2.SortedSetScoreRequest, context: CallContext) -> kv_pb2.SortedSetScoreResponse:
+    def score(self, request: kv_pb2.SortedSetScoreRequest, caller: Caller) -> Steps[Fields]:
         """ZMSCORE."""
         key = check_key(request.key, "key", self._config)
         args = [b"ZMSCORE", key, *check_values(request.members[:], "members", self._config)]
-        scores = list_of(await self._backend.read(context, request, args))
-        lookups = [kv_pb2.ScoreLookup(score=score) for score in scores]
-        return kv_pb2.SortedSetScoreResponse(header=self._backend.header_for(context), lookups=lookups)
+        scores = list_of((yield caller.read(request, args)))
+        return {"lookups": scores}
 
-    async def rank(self, request: kv_pb2.SortedSetRankRequest, context: CallContext) -> kv_pb2.SortedSetRankResponse:
+    def rank(self, request: kv_pb2.SortedSetRankRequest, caller: Caller) -> Steps[Fields]:
         """ZRANK or ZREVRANK."""
         key = check_key(request.key, "key", self._config)
         member = check_value(request.member, "member", self._config)
         command = b"ZREVRANK" if request.reverse else b"ZRANK"
-        rank = succeeded(await self._backend.read(context, request, [command, key, member]))
+        rank = succeeded((yield caller.read(request, [command, key, member])))
         assert rank is None or isinstance(rank, int)
-        return kv_pb2.SortedSetRankResponse(header=self._backend.header_for(context), rank=rank)
+        return {"rank": rank}
 
-    async def range(self, request: kv_pb2.SortedSetRangeRequest, context: CallContext) -> kv_pb2.SortedSetRangeResponse:
+    def range(self, request: kv_pb2.SortedSetRangeRequest, caller: Caller) -> Steps[Fields]:
         """ZRANGE."""
         key = check_key(request.key, "key", self._config)
         by = request.WhichOneof("range")
@@ -119,37 +116,35 @@ class SortedSetCalls:
         if request.reverse:
             args.append(b"REV")
         if by == "text":
-            members = list_of(await self._backend.read(context, request, args))
+            members = list_of((yield caller.read(request, args)))
             self._backend.check_size(members)
-            entries = [kv_pb2.ScoredMember(member=member) for member in members]
-        else:
-            entries = self._scored(list_of(await self._backend.read(context, request, [*args, b"WITHSCORES"])))
-        return kv_pb2.SortedSetRangeResponse(header=self._backend.header_for(context), entries=entries)
+            return {"entries": members}
+        entries = self._scored(list_of((yield caller.read(request, [*args, b"WITHSCORES"]))))
+        return {"entries": entries}
 
-    async def count(self, request: kv_pb2.SortedSetCountRequest, context: CallContext) -> kv_pb2.SortedSetCountResponse:
+    def count(self, request: kv_pb2.SortedSetCountRequest, caller: Caller) -> Steps[Fields]:
         """ZCARD, ZCOUNT or ZLEXCOUNT."""
         key = check_key(request.key, "key", self._config)
         by = request.WhichOneof("range")
         args = [b"ZCARD", key] if by is None else [COUNTS[by], key, *_bounds(request, self._config)]
-        count = integer_of(await self._backend.read(context, request, args))
-        return kv_pb2.SortedSetCountResponse(header=self._backend.header_for(context), count=count)
+        count = integer_of((yield caller.read(request, args)))
+        return {"count": count}
 
-    async def pop(self, request: kv_pb2.SortedSetPopRequest, context: CallContext) -> kv_pb2.SortedSetPopResponse:
+    def pop(self, request: kv_pb2.SortedSetPopRequest, caller: Caller) -> Steps[Fields]:
         """ZMPOP or BZMPOP."""
         keys = check_keys(request.keys[:], self._config)
         end = b"MAX" if request.highest else b"MIN"
         args = [b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % (request.count or 1)]
         args = [b"BZMPOP", seconds_of(request.wait), *args] if request.HasField("wait") else [b"ZMPOP", *args]
-        key, members = list_of(await self._backend.once(context, request, args)) or (None, [])
-        return kv_pb2.SortedSetPopResponse(
-            header=self._backend.header_for(context), key=key, entries=self._scored(members)
-        )
+        key, members = list_of((yield caller.once(request, args))) or (None, [])
+        return {"key": key, "entries": self._scored(members)}
 
-    def _scored(self, reply: Sequence[Any]) -> list[kv_pb2.ScoredMember]:
-        """Convert a reply of members and scores, given either as a flat list or as pairs."""
-        self._backend.check_size([*reply])
-        pairs = reply if reply and isinstance(reply[0], list) else zip(reply[::2], reply[1::2], strict=True)
-        return [kv_pb2.ScoredMember(member=member, score=score) for member, score in pairs]
+    def _scored(self, reply: list[Any]) -> Iterable[tuple[bytes, float]]:
+        """Return the members and scores of a reply, which has them either as a flat list or as pairs."""
+        self._backend.check_size(reply)
+        if reply and isinstance(reply[0], list):
+            return [(member, score) for member, score in reply]
+        return zip(reply[::2], reply[1::2], strict=True)
 
 
 def _number(number: float, field: str) -> bytes:

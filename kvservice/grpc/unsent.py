@@ -57,9 +57,16 @@ class UnsentAnswers:
                 break
         if self._is_backed_up(context) or not (isinstance(context, FrontContext) or self._buffers.may_pin(size_bytes)):
             raise ReplyDropped
+        self.claim(size_bytes)
+
+    def claim(self, size_bytes: int) -> bool:
+        """Count a response that is encoded now; return False if it has to wait for a later iteration instead."""
+        if self._iteration_bytes >= ITERATION_BYTES:
+            return False
         if not self._iteration_bytes:
             get_running_loop().call_soon(self._reset_budget)
         self._iteration_bytes += size_bytes
+        return True
 
     def count(self, context: grpc.aio.ServicerContext[bytes, bytes], size_bytes: int) -> Callable[[], None] | None:
         """Account for a message before grpc.aio gets it; return a callback for when it is sent. Raise ReplyDropped."""

@@ -8,13 +8,14 @@ Reference: commands/internal/versions.
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from kvservice.commands.internal.txn import composed
 from kvservice.commands.internal.versions import GIVE, LOOK, NO_KEY
 from kvservice.errors import Overloaded
 from kvservice.grpc.commands import list_of, succeeded
-from kvservice.grpc.session import ApiSession
+from kvservice.grpc.session import ApiSession, Steps
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandTable
 
@@ -44,17 +45,22 @@ class Versioned(NamedTuple):
 
 async def read_version(session: ApiSession, key: bytes) -> Versioned:
     """Return the version and the type of a key, without its content."""
-    version, type_name = await _run(session, [LOOK, key])
-    log_index = session.answered_index
+    return await session.follow(version_steps(key, lambda: session.answered_index))
+
+
+def version_steps(key: bytes, last_index: Callable[[], int]) -> Steps[Versioned]:
+    """The commands of ``read_version``. ``last_index`` returns the log index of the last reply."""
+    version, type_name = list_of((yield [LOOK, key]))
+    log_index = last_index()
     if version is None:
-        version, type_name = await _run(session, [GIVE, key])
+        version, type_name = list_of((yield [GIVE, key]))
     return Versioned(version, type_name, None, log_index)
 
 
-async def read_with_version(session: ApiSession, table: CommandTable, key: bytes) -> Versioned:
+def content_steps(table: CommandTable, key: bytes, last_index: Callable[[], int]) -> Steps[Versioned]:
     """Return a key of any type with its version. Raise Overloaded if its type changes all the time."""
-    version, type_name = await _run(session, [LOOK, key])
-    log_index = session.answered_index
+    version, type_name = list_of((yield [LOOK, key]))
+    log_index = last_index()
     ask = LOOK
     for _ in range(TRIES_MAX):
         if version == NO_KEY:
@@ -63,13 +69,8 @@ async def read_with_version(session: ApiSession, table: CommandTable, key: bytes
         read_as = type_name
         name, *rest = READS[read_as]
         commands: list[Args] = [[ask, key], [name, key, *rest]]
-        _has_held, (found, content) = await _run(session, composed([], [*map(table.spec_for, commands)], commands, []))
+        _has_held, (found, content) = list_of((yield composed([], [*map(table.spec_for, commands)], commands, [])))
         version, type_name = list_of(found)
         if version is not None and type_name == read_as:
             return Versioned(version, type_name, succeeded(content), log_index)
     raise Overloaded("the type of the key changed during every attempt to read it")
-
-
-async def _run(session: ApiSession, command: Args) -> list[Any]:
-    [reply] = await session.run([command])
-    return list_of(reply)

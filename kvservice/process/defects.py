@@ -41,6 +41,7 @@ SERVING: Final = (
     "kvservice.gateway.front",
     "kvservice.gateway.gate",
     "kvservice.gateway.outbox",
+    "kvservice.grpc.call_batches",
     "kvservice.grpc.fast_path",
     "kvservice.shards.keyless",
     "kvservice.shards.relay",

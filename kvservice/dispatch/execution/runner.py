@@ -432,6 +432,9 @@ class Runner:
         spec = call.spec
         self.running = call
         self.machine.replies.renew()
+        if call.session.is_batch and call.has_writes:
+            # Each call has a budget of its own. Reads share one, because those that it refuses are run again.
+            self.machine.replies.left *= len(call.commands)
         if len(call.commands) > 1 and (spec is None or not spec.is_quick or self.meter.times_each):
             replies = self._run_one_by_one(call)
         else:

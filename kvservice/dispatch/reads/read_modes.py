@@ -21,7 +21,7 @@ from typing import Final
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.protocol.session import Kind, Session
 
-CLIENTS: Final = (Kind.CONNECTION, Kind.CALL, Kind.CALL_BATCH, Kind.PROXY)
+CLIENTS: Final = (Kind.CONNECTION, Kind.CALL, Kind.PROXY)
 
 
 def may_use_lease(session: Session) -> bool:

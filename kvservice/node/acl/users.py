@@ -395,5 +395,6 @@ class Permissions:
         if not is_noted:
             return found.error(session.user)
         context = "lua" if in_script else "multi" if session.transaction is not None else "toplevel"
-        self.log.note(found.reason, context, found.name, session.user, self._describe(session.author_of(None)))
+        author = session.author_of(args if session.is_batch else None)
+        self.log.note(found.reason, context, found.name, session.user, self._describe(author))
         return found.error(session.user)

@@ -84,7 +84,8 @@ def kill(call: ServerCall, args: Args) -> Reply | Pending:
     else:
         _read_options(chosen, args, call.node.permissions)
     now_s = time.monotonic()
-    doomed = [session for session in call.node.clients() if chosen.matches(session, call.session, now_s)]
+    callers = [caller for session in call.node.clients() for caller in session.callers()]
+    doomed = [session for session in callers if chosen.matches(session, call.session, now_s)]
     for session in doomed:
         if session is call.session:
             call.ends_session = True

@@ -11,13 +11,13 @@ import httpx
 import msgspec
 
 from kvservice.cluster.members import Addresses, Members
-from kvservice.grpc.convert import to_value
 from kvservice.grpc.server import ApiServer
 from kvservice.http.api.application import WebApplication
 from kvservice.http.api.values import reply_to_json
 from kvservice.http.caller import ABORT, AUTHENTICATED
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.kvservice.fake_node import FakeNode
+from tests.kvservice.grpc.generated_values import to_value
 from tests.kvservice.grpc.local_node import Readiness, unary_bytes
 
 FAILED = "failed"

@@ -5,12 +5,16 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from hypothesis import given
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.message_factory import GetMessageClass
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvservice.errors import Loading, WrongType
-from kvservice.grpc.convert import ReplyTooDeep, ReplyTooLarge, to_value
-from kvservice.grpc.encoding import SHORT_BYTES_MAX, encode_values, with_values
+from kvservice.grpc.convert import ReplyTooDeep, ReplyTooLarge
+from kvservice.grpc.encoding import SHORT_BYTES_MAX, encode_response, encode_values
+from kvservice.grpc.responses import Layout
+from kvservice.grpc.server import KEY_VALUE
 from kvservice.protocol.reply import (
     OK,
     ByProtocol,
@@ -26,6 +30,7 @@ from kvservice.protocol.reply import (
 from kvservice.protocol.reply_size import size_of
 from redan.kv.v1 import kv_pb2
 from replication.protobuf_fields import varint
+from tests.kvservice.grpc.generated_values import to_value
 
 LIMIT = 1 << 30
 
@@ -141,7 +146,56 @@ def test_protobuf_encoder_matches_generated_code_around_a_reply_that_is_too_deep
     assert sent([*batch, deep, *batch]) == [*map(to_value, [*batch, ErrorReply(ReplyTooDeep()), *batch])]
 
 
+@pytest.mark.slow
+@given(st.lists(replies, max_size=10))
+def test_reply_that_is_encoded_in_slices_matches_generated_code(batch: list[Reply]) -> None:
+    kind = kv_pb2.TxnResponse.DESCRIPTOR
+    batch += [MapReply(batch * 2), PairsReply(batch * 2), ByProtocol(1, [bytes(200_000)])]
+    encoded = asyncio.run(encode_response(kind, Layout(kind), {"succeeded": True, "values": batch}, b""))
+    expected = kv_pb2.TxnResponse(succeeded=True, values=[*map(to_value, batch)])
+    assert kv_pb2.TxnResponse.FromString(encoded.SerializeToString()) == expected
+
+
+def fields_of(message: Descriptor) -> st.SearchStrategy[dict]:
+    """Draw any fields of a message, as both the compiled encoder and the generated class take them."""
+    drawn = {}
+    for field in message.fields:
+        if field.message_type is not kv_pb2.Value.DESCRIPTOR:
+            one = FIELD_VALUES[field.type] if field.message_type is None else fields_of(field.message_type)
+            drawn[field.name] = st.lists(one, max_size=3) if field.is_repeated else one | st.none()
+    return st.fixed_dictionaries({}, optional=drawn)
+
+
+FIELD_VALUES = {
+    FieldDescriptor.TYPE_BOOL: st.booleans(),
+    FieldDescriptor.TYPE_BYTES: st.binary(max_size=4) | st.sampled_from([125, 128, 17_000]).map(bytes),
+    FieldDescriptor.TYPE_DOUBLE: st.floats(allow_nan=False),
+    FieldDescriptor.TYPE_INT32: st.integers(-(2**31), 2**31 - 1),
+    FieldDescriptor.TYPE_INT64: st.integers(-(2**63), 2**63 - 1),
+    FieldDescriptor.TYPE_STRING: st.text(max_size=4),
+    FieldDescriptor.TYPE_UINT32: st.integers(0, 2**32 - 1),
+    FieldDescriptor.TYPE_UINT64: st.integers(0, 2**64 - 1),
+}
+RESPONSES = [each.output_type for each in KEY_VALUE.methods if not each.server_streaming]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", RESPONSES, ids=lambda kind: kind.name)
+@settings(max_examples=10)
+@given(st.data())
+def test_compiled_encoder_matches_generated_code_for_every_response(kind: Descriptor, data: st.DataObject) -> None:
+    fields, message = data.draw(fields_of(kind)), GetMessageClass(kind)
+    assert message.FromString(Layout(kind).encode(fields)) == message(**fields)
+
+
+@pytest.mark.parametrize("fields", [{"count": -1}, {"count": 2**64}, {"count": b""}, {"members": [1]}, (1, 2, [], 4)])
+def test_compiled_encoder_rejects_a_value_that_does_not_fit_its_field(fields: object) -> None:
+    with pytest.raises((TypeError, OverflowError)):
+        Layout(kv_pb2.SetCombineResponse.DESCRIPTOR).encode(fields)
+
+
 def test_long_reply_is_encoded_as_protobuf_over_many_turns() -> None:
     reply: Reply = ByProtocol(None, {b"results": [{b"id": b"key"}] * 5000})
-    assert len([*with_values(kv_pb2.ExecuteResponse(), "value", [reply]).__await__()]) > 5
+    kind = kv_pb2.ExecuteResponse.DESCRIPTOR
+    assert len([*encode_response(kind, Layout(kind), {"value": reply}, b"").__await__()]) > 5
     assert len([*encode_values([reply], LIMIT).__await__()]) > 5

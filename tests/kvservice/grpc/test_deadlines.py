@@ -124,7 +124,7 @@ async def test_queued_script_does_not_run_after_its_grpc_call_is_cancelled() -> 
         call = client.kv.Execute(kv_pb2.ExecuteRequest(args=[b"EVAL", b"return redis.call('SET','k',1)", b"0"]))
         await until(lambda: len(scripts._waiting) == 1)
         call.cancel()
-        await until(lambda: not node.api._backend._open or len(node.api._backend._open) == 1)  # type: ignore[union-attr]
+        await until(lambda: node.api.gate.running == 1)
         node.log.release()
         await write
         await until(lambda: not scripts._waiting)
@@ -150,7 +150,9 @@ async def test_grpc_write_that_any_hold_keeps_until_its_deadline_fails_as_not_ap
         submit = node.connections.submit
         # These two end by themselves, because a new call has nothing pending.
         reasons = [reason for reason in Hold if reason not in (Hold.CALLS, Hold.PIPELINE)]
-        calls = [client.kv.Increment(kv_pb2.IncrementRequest(key=b"n"), timeout=4) for _ in reasons]
+        # Calls for different databases share no batch.
+        requests = [kv_pb2.IncrementRequest(database=number, key=b"n") for number in range(len(reasons))]
+        calls = [client.kv.Increment(request, timeout=4) for request in requests]
 
         def hold_and_submit(session, *arguments):
             node.replica.holds.hold(session, reasons.pop())
@@ -160,7 +162,7 @@ async def test_grpc_write_that_any_hold_keeps_until_its_deadline_fails_as_not_ap
         for failure in await asyncio.gather(*map(failure_of, calls)):
             assert (failure.reason, failure.outcome) == ("DEADLINE_PASSED", "not_applied")
         node.connections.submit = submit
-        assert (await client.execute(b"DBSIZE")).integer == 0
+        assert not any(db.key_count for db in node.machine.databases)
 
 
 async def test_slowed_grpc_write_that_times_out_is_not_applied_later(monkeypatch: pytest.MonkeyPatch) -> None:

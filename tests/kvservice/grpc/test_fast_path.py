@@ -1,4 +1,4 @@
-"""The gRPC fast path runs plain Gets and Sets in batches, with the same replies, errors and metrics as the servicer."""
+"""The gRPC fast path runs Gets and Sets in batches, with the same replies, errors and metrics as the servicer."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ import grpc
 import pytest
 import pytest_asyncio
 
-from kvservice.grpc import fast_path
+from kvservice.grpc.call_batches import CallBatch
 from kvservice.grpc.session import ApiSession
+from kvservice.protocol.table import Args
 from kvservice.settings.redis_names import change_redis_settings
 from redan.kv.v1 import kv_pb2
 from replication.http2.libraries import HAS_HTTP2
@@ -30,13 +31,13 @@ class Groups:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.sizes: list[int] = []
-        run = fast_path.CallBatch.run
+        run = CallBatch.run_commands
 
-        def counted(group: fast_path.CallBatch) -> None:
-            self.sizes.append(len(group._batch.calls))
-            run(group)
+        def counted(batch: CallBatch, commands: list[Args]) -> None:
+            self.sizes.append(len(commands))
+            run(batch, commands)
 
-        monkeypatch.setattr(fast_path.CallBatch, "run", counted)
+        monkeypatch.setattr(CallBatch, "run_commands", counted)
 
 
 @pytest.fixture
@@ -184,7 +185,7 @@ async def test_draining_node_rejects_grpc_set_as_unavailable(node: Node, groups:
     running.replica.drain.begin()
     failure = await failure_of(client.kv.Set(set_request()))
     assert (failure.code, failure.outcome) == (grpc.StatusCode.UNAVAILABLE, "not_applied")
-    assert groups.sizes == []
+    assert groups.sizes == [1]
 
 
 async def test_compiled_grpc_server_rejects_writes_but_serves_reads_at_maxmemory(node: Node, groups: Groups) -> None:
@@ -296,4 +297,4 @@ async def test_monitor_shows_client_address_of_grpc_calls(node: Node, groups: Gr
     await asyncio.gather(*(client.kv.Set(set_request(b"k%d" % at)) for at in range(3)))
     await until(lambda: ear.heard.count(b"\r\n") == 3)
     assert len(re.findall(rb'\[0 127\.0\.0\.1:\d+\] "SET" "k\d" "v"', ear.heard)) == 3
-    assert groups.sizes == []
+    assert groups.sizes == [1, 1, 1]

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvservice.grpc.fast_path import BatchedCall
 from kvservice.grpc.session import ApiSession
 from redan.kv.v1 import kv_pb2
 from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
@@ -134,18 +135,24 @@ async def test_index_of_a_forwarded_read_leaves_out_what_the_follower_has_applie
     assert (submitted.replies.result(), submitted.index) == ([b"1"], index)
 
 
-async def test_every_read_call_reports_the_index_at_which_it_ran(monkeypatch):
-    complete = ApiSession.complete
+@pytest.mark.parametrize("is_front", [True, False])
+async def test_every_read_call_reports_the_index_at_which_it_ran(monkeypatch, is_front):
+    complete, answer = ApiSession.complete, BatchedCall.answer
 
     def complete_and_apply_more(session, submission, replies):
         complete(session, submission, replies)
         node.machine.index += 1
 
-    async with serving() as (node, client):
+    def apply_more_and_answer(batched, reply, index):
+        node.machine.index += 1
+        answer(batched, reply, index)
+
+    async with serving(grpc_front=is_front) as (node, client):
         await client.kv.Set(kv_pb2.SetRequest(key=b"text", value=b"old"))
         requests = await reads_of(client, kv_pb2.READ_MODE_LINEARIZABLE)
         index = node.machine.index
         monkeypatch.setattr(ApiSession, "complete", complete_and_apply_more)
+        monkeypatch.setattr(BatchedCall, "answer", apply_more_and_answer)
         for name, request in requests.items():
             assert (name, (await call(client.channel, name, request)).header.index) == (name, index)
             node.machine.index = index

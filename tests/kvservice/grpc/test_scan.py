@@ -8,8 +8,7 @@ import pytest
 import pytest_asyncio
 
 from kvservice.grpc import kv
-from kvservice.grpc.scan import PAGE_BYTES, Page, ScanQuery
-from kvservice.grpc.session import ApiSession
+from kvservice.grpc.scan import PAGE_BYTES, ScanQuery
 from redan.kv.v1 import kv_pb2
 from tests.harness.async_waiting import until
 from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving
@@ -159,9 +158,9 @@ async def test_grpc_scan_stream_applies_backpressure_when_client_does_not_read(
     begun: list[int] = []
     read_page = kv.read_page
 
-    async def counted(session: ApiSession, walk: ScanQuery) -> Page:
+    def counted(walk: ScanQuery, last_index):
         begun.append(walk.cursor)
-        return await read_page(session, walk)
+        return read_page(walk, last_index)
 
     monkeypatch.setattr(kv, "read_page", counted)
     async with serving(grpc_front=is_front) as (running, client):

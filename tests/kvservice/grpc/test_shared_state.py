@@ -149,7 +149,7 @@ async def test_retry_of_request_that_an_old_release_stored_without_its_user_is_a
     kv, results, pops = users.client.kv, [], []
     script = kv_pb2.ExecuteRequest(args=[b"EVAL", b"return redis.call('INCR', 'n')", b"0"], request_id="script")
     for prefix in (b"", prefix_for(b"default")):
-        monkeypatch.setattr("kvservice.grpc.session.owner_prefix", lambda *_, prefix=prefix: prefix)
+        monkeypatch.setattr("kvservice.grpc.steps.owner_prefix", lambda *_, prefix=prefix: prefix)
         lease = await kv.LeaseGrant(request_of("LeaseGrant", request_id="grant"))
         counter = await kv.Increment(request_of("Increment", request_id="increment"))
         results.append((lease.lease_id, counter.value, (await kv.Execute(script)).value))

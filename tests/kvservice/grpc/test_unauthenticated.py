@@ -288,14 +288,14 @@ async def test_follower_accepts_new_password_over_grpc_after_catching_up(has_fro
 async def test_grpc_timeout_starts_when_request_headers_arrive():
     async with serving() as (node, _), Http2Client.connected(node.api.address.port) as client:
         timeouts = []
-        node.api._servers[0].take_fast_path = lambda calls: timeouts.extend(each.timeout for each in calls) or calls
+        node.api._servers[0].take_fast_path = lambda calls: timeouts.extend(each.timeout_s for each in calls) or calls
         await received(client, opened("Get", (b"grpc-timeout", b"900000m")))
         client.send(frame(HEADERS, END_HEADERS, 3, request_headers("Get", (b"grpc-timeout", b"60m"))))
         await client.end_of(3)
         client.send(frame(DATA, END_STREAM, 1, message(GET)))
         await client.next_of(DATA, 1)
         [left] = timeouts
-        assert int(left.removesuffix(b"m")) <= 900_000 - 60
+        assert left <= 900 - 0.06
 
 
 @both_servers

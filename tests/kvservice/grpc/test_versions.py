@@ -89,7 +89,9 @@ async def test_grpc_get_with_key_version_returns_new_content_if_key_changes_duri
         return replies
 
     monkeypatch.setattr(ApiSession, "run", run_and_change)
-    found = await client.kv.Get(WITH_CONTENT)
+    # The first call of a connection has a session of its own.
+    async with node[0].channel() as channel:
+        found = await Client(channel).kv.Get(WITH_CONTENT)
     assert (found.type, [value.bulk for value in found.collection.array.values]) == ("list", [b"a"])
     assert found.version > before
 

@@ -145,7 +145,7 @@ def test_exception_injected_into_reply_delivery_leaves_no_client_waiting(tmp_pat
         "LongReplies.",
         "Connections.submit",
         "Connections.resume",
-        "CallBatch.run",
+        "CallBatch.run_commands",
         "PubSub._settle",
         "PubSub._send_report",
     )

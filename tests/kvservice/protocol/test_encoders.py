@@ -5,23 +5,24 @@ import asyncio
 import pytest
 
 from kvservice.errors import RequestError
-from kvservice.grpc.convert import to_value
-from kvservice.grpc.encoding import encode_values, with_values
+from kvservice.grpc.encoding import encode_values
+from kvservice.grpc.responses import encode_value
 from kvservice.http.api.values import reply_to_json
 from kvservice.protocol import long_reply, reply
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.reply_text import printed
 from kvservice.scripting.values import as_tables
-from redan.kv.v1 import kv_pb2
+from tests.kvservice.grpc.generated_values import to_value
 
 ENCODERS = {
     "RESP2": lambda value: encode_resp2([value]),
     "RESP3": lambda value: encode_resp3([value]),
     "peer": lambda value: encode_replies([value]),
-    "gRPC": to_value,
+    "gRPC": lambda value: encode_value(0x12, value, 1),
+    "gRPC model": to_value,
     "gRPC pipeline": lambda value: asyncio.run(encode_values([value], 1000)),
-    "gRPC long reply": lambda value: asyncio.run(with_values(kv_pb2.ExecuteResponse(), "value", [value])),
+    "gRPC long reply": lambda value: asyncio.run(encode_values([[value, bytes(200_000)]], 1 << 30)),
     "JSON": reply_to_json,
     "console": printed,
     "Lua": lambda value: as_tables(value, 3),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from unittest.mock import Mock
 
 import pytest
 from msgspec import structs
@@ -12,7 +11,6 @@ from kvservice.commands.internal import request_ids
 from kvservice.commands.internal.feature_level import raising
 from kvservice.commands.internal.shard_plans import GOAL
 from kvservice.errors import DeadlinePassed, Moved, ShuttingDown
-from kvservice.grpc.fast_path import CallBatch
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.protocol.reply import NULL_ARRAY, OK, QUEUED, ErrorReply
 from kvservice.protocol.session import Routing
@@ -578,14 +576,6 @@ def test_command_is_not_forwarded_to_other_shard_after_its_deadline(cluster: Clu
     assert client("SET b 1", "SET c 1", seconds=0.5) == [DeadlinePassed.resp_prefix, OK]
     status.refusal = None
     assert cluster.client()("GET b", seconds=0.5) == [None]
-
-
-def test_grpc_batch_partly_applied_by_one_shard_is_not_resubmitted() -> None:
-    batch = Mock()
-    CallBatch.complete(batch, None, [ErrorReply(DeadlinePassed()), OK])
-    assert not batch._resubmit.called
-    CallBatch.complete(batch, None, [ErrorReply(DeadlinePassed())] * 2)
-    assert batch._resubmit.called
 
 
 def test_large_commands_and_replies_are_sent_between_shards_in_pieces(

@@ -11,7 +11,7 @@ from tests.kvservice.dispatch.reads.lease_holder import Holder
 
 MODES = get_args(ReadMode)
 REQUESTS = {"default": None, "linearizable": False, "stale": True}
-OF_CLIENTS = (Kind.CONNECTION, Kind.CALL, Kind.CALL_BATCH, Kind.PROXY)
+OF_CLIENTS = (Kind.CONNECTION, Kind.CALL, Kind.PROXY)
 PIPELINES = [["GET k"], ["GET k", "STRLEN k"]]
 """One takes the fast path of dispatch, and the other its general path."""
 
