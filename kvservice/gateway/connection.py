@@ -384,11 +384,23 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def fast_path_protocol(self) -> int:
         """Return the RESP version in which the compiled front may serve this client on the fast path, or 0."""
+        return 0 if self.pending else self._protocol_for_front()
+
+    def protocol_behind_calls(self) -> int:
+        """Likewise for commands that join the log behind the client's pending calls, if nothing else can."""
+        is_in_log = self.lane is self._router.lanes.writes and not (self.forwarded_calls or self.deferred)
+        return self._protocol_for_front() if is_in_log and not (self.watch or self._is_read_paused) else 0
+
+    def flush_for_front(self) -> bool:
+        """Hand over the replies to earlier calls, so that the front's can follow; False if some may still be queued."""
+        self.flush()
+        return self.holds in ((), (Hold.PIPELINE,)) and not (self.deferred or self._waiting or self._is_write_paused)
+
+    def _protocol_for_front(self) -> int:
         # The front knows only default session options, and it writes straight to the socket's buffer. So no earlier
         # input may be unparsed and no earlier reply outstanding.
         if (
-            self.pending
-            or self.holds
+            self.holds
             # If its slot moves, a command that the front has batched cannot always be sent again (shards/unrouted).
             or (self._connections.may_lose_slots and self.routing is Routing.RELAYED)
             or not self.takes_fast_path_but_for_permissions

@@ -45,6 +45,10 @@ class Front:
         """Set the table of commands that run through their Python functions, and the names of all commands."""
     def set_waits(self, begin_pop: Callable[..., object], adopt_pop: Callable[..., object], blocked: object) -> None:
         """Set what the front needs for blocking writes. It lists the clients that it keeps blocked in ``blocked``."""
+    def set_admission(
+        self, passes_check: Callable[..., bool], reserve_growth: Callable[..., bool], together: frozenset[bytes]
+    ) -> None:
+        """Set those methods of ``Shortcuts``, and the names of the commands that keep their input undivided."""
     def set_scripts(self, shared_calls: object, specs: list[CommandSpec], group_bytes_max: int) -> None:
         """Set what takes the groups of scripts, and the specs of SCRIPT_NAMES."""
     def set_parts(self, parts: FrontParts, first_shares: bytes) -> None:

@@ -118,6 +118,9 @@ cdef class CommandBatch:
                     continue
                 transport = <Transport>caller
                 stopped = at
+                if transport._follows_calls and transport._server != CONNECTION:
+                    if not transport._session.flush_for_front():
+                        transport._server = CONNECTION
                 if transport._server != CONNECTION:
                     front._turn_to(transport)
                     # The writes of a disconnected client are in the log and must still run; discard the replies.

@@ -269,7 +269,7 @@ class CommandSpec:
     changes_only_tables: bool = False
     """Whether this internal write without keys may run beside a script, because it finds no keys by itself."""
     always_batched: bool = False
-    """Whether the compiled front may batch the command although the fast path does not take it."""
+    """Whether the compiled front skips the check of growth where the arguments show that it adds about its own size."""
     while_subscribed: bool = False
     """Whether a RESP2 connection may send it while it has subscriptions."""
     never_queued: bool = False

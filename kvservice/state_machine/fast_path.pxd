@@ -41,8 +41,8 @@ cdef class FastPath:
     cdef int finish(self) except -1
     cdef int run(self, const Command* commands, int count, Buffer* out, int protocol) except -1
     cdef int _run(self, const Command* commands, int count, Buffer* out, int protocol) except -1
-    cdef bint is_here(self, const Command* command) noexcept
-    cdef int _slot_of(self, const Command* command) noexcept
+    cdef bint is_here(self, const Command* command) except -1
+    cdef int _slot_of(self, const Command* command) except -2
     cdef bint _transact(self, const Command* whole, Buffer* out, int protocol) except -1
     cdef bint _write_atomically(self, const Command* whole, int protocol) except -1
     cdef bint _read_atomically(self, const Command* whole, int protocol) except -1
@@ -57,5 +57,5 @@ cdef class FastPath:
     cdef bint _find(self, const char* key, Py_ssize_t size, unsigned slot, PyObject** found) except -1
     cdef bint _needs_notification(self, object key, PyObject* expiry_times) except -1
     cdef int _set(self, unsigned slot, object key, object value) except -1
-    cdef void _touch_all(self, const Command* command) noexcept
+    cdef int _touch_all(self, const Command* command) except -1
     cdef void _touch(self, const char* key, Py_ssize_t size, bint is_read) noexcept

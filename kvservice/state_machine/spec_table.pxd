@@ -1,7 +1,7 @@
 """Shared by the compiled RESP front end and the fast path: parsed commands, and the buffer for replies."""
 
 from cpython.object cimport PyObject
-from libc.stdint cimport uint8_t, uint32_t, uint64_t
+from libc.stdint cimport uint16_t, uint32_t, uint64_t
 from libc.string cimport memcpy
 
 from kvservice.state_machine.call_state cimport CallState
@@ -17,10 +17,9 @@ cdef enum Kind:
     TRANSACTION = 6  # MULTI, commands of the first four kinds, and EXEC
 
 cdef enum:
-    SPECS_MAX = 250
+    SPECS_MAX = 320
     PLACES = 1024  # size of the hash table of names; a power of two
-    NAME_MAX = 16
-    ARGUMENTS_MAX = 64
+    NAME_MAX = 24
     PING_SPEC = 3  # after those of GET, SET and MGET
     MULTI_SPEC = 4
     EXEC_SPEC = 5
@@ -29,16 +28,24 @@ cdef enum:
 
 
 cdef struct Spec:
-    char[NAME_MAX] name  # in capitals
+    char[NAME_MAX] name  # in capitals; that of a subcommand is like XINFO|STREAM
+    bint is_subcommand
     Py_ssize_t name_size
     Py_ssize_t count_min  # of arguments, including the name
     Py_ssize_t count_max
     bint is_write
     bint deny_oom
     bint is_quick  # it runs even after ``SpecTable.until_ns``
+    bint needs_leader
+    bint moves_data
+    bint is_checked  # admission has to look at the values that it names
+    bint always_batched  # except where ``cut`` sees that it adds about its own size
     bint touches_keys
-    Py_ssize_t key_step  # arguments from one key to the next; 0 if only the first argument is a key
-    Py_ssize_t after_keys  # arguments that follow the last key, if there is a step
+    Py_ssize_t first_key  # the position of the first key, or of the channel; 0 if there is none, or ``finds_keys``
+    Py_ssize_t last_key  # a negative one counts from the end
+    Py_ssize_t key_step
+    bint finds_keys  # only ``keys_found`` knows them
+    bint finds_slot  # only state_machine/slot_check knows it
     bint is_pop  # it blocks if it finds nothing
     bint may_wait  # it blocks if, and only if, BLOCK is among its arguments
     PyObject* name_object
@@ -49,12 +56,12 @@ cdef struct Spec:
 cdef struct Specs:
     int count
     Spec[SPECS_MAX] specs
-    uint8_t[PLACES] places  # hash table from name to spec number + 1; 0 is a free position
+    uint16_t[PLACES] places  # hash table from name to spec number + 1; 0 is a free position
 
 
 cdef struct Tally:
     int kinds
-    uint8_t[SPECS_MAX] seen
+    uint16_t[SPECS_MAX] seen
     uint32_t[SPECS_MAX] counts
 
 
@@ -69,6 +76,8 @@ cdef struct Command:
     int kind
     int spec  # its number in the spec table
     bint is_write
+    bint is_checked  # it, or a command inside, needs a check with these arguments
+    bint moves_data
     const char* key  # of MGET: where the header of its first key begins
     Py_ssize_t key_size  # of MGET: how many keys there are
     const char* text  # of CALL and POP: where the first argument's header begins; of TRANSACTION: the first command
@@ -100,6 +109,9 @@ cdef int read_bulk(
 cdef int cut(const char* at, const char* end, const Bounds* bounds, Command* command) noexcept nogil
 cdef void cut_again(const char* at, const char* end, const Specs* specs, Command* command) noexcept nogil
 cdef Py_ssize_t ping_size(const char* at, const char* end) noexcept nogil
+cdef const char* end_of_command(const char* at, const char* end, const char** name, Py_ssize_t* size) noexcept nogil
+cdef list arguments_of(const Command* command, const Specs* specs)
+cdef object keys_found(const Command* command, const Specs* specs)
 cdef void begin_keys(Keys* keys, const Command* command, const Specs* specs) noexcept nogil
 cdef bint next_key(Keys* keys) noexcept nogil
 cdef void note(Tally* tally, int spec) noexcept nogil

@@ -21,8 +21,8 @@ class SpecTable:
     ) -> None:
         """GET, SET, MGET, PING, MULTI and EXEC come first. ``note_slow`` gets spec, args, microseconds and session."""
 
-    def enable(self, level: int) -> None:
-        """Accept the commands that are allowed at a feature level with all of their options, and no others."""
+    def enable(self, batched: list[bool], checked: list[bool]) -> None:
+        """Accept some commands and no others, and mark those that admission has to check. Each spec has a flag."""
 
     def answers(self) -> list[Reply]:
         """Return and forget the replies of writes since the last call, for the digest; integers are summed up."""

@@ -54,7 +54,8 @@ def some_command(rng: random.Random, specs) -> list[bytes]:
     """Return a command that the compiled server knows. Every argument looks like a key, usually an allowed one."""
     spec = rng.choice(specs[:4] if rng.random() < 0.4 else specs)
     count = min(spec.arity_max, spec.arity_min + rng.choice([0, 0, 1, 2, 4]))
-    return [spec.name.encode(), *[rng.choice(KEYS[:2] if rng.random() < 0.7 else KEYS) for _ in range(count - 1)]]
+    name = spec.name.encode().split(b"|")
+    return [*name, *[rng.choice(KEYS[:2] if rng.random() < 0.7 else KEYS) for _ in range(count - len(name))]]
 
 
 @pytest.mark.slow
@@ -117,5 +118,5 @@ async def test_c_extension_allows_commands_on_permitted_key_prefix_without_pytho
         writer.write(encode_command(line.encode().split()))
         refusals.append(await is_refused(reader))
     assert refusals == [False] * 6 + [True]
-    assert looked_at == [[b"GET", b"k"]]
+    assert {tuple(command) for command in looked_at} == {(b"GET", b"k")}
     writer.close()

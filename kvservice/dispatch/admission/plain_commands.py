@@ -32,9 +32,16 @@ def why_not_batched(spec: CommandSpec) -> str | None:
         return "it changes whole databases"
     if not (spec.needs_leader or spec.is_quick):
         return "it uses no data, and takes long"
+    if spec.name == "restore":
+        return "it may replace the table of the uses of keys, which a running batch has borrowed"
     if spec.name in USES_OF_KEYS:
         return "only the leader learns of every use of a key"
     return None
+
+
+def waits_for_batches(spec: CommandSpec) -> bool:
+    """Return whether a command can share an entry with its neighbours only if none of them is batched."""
+    return spec.is_script or spec.name == "select" or spec.name.endswith("subscribe")
 
 
 def is_allowed_at(spec: CommandSpec, level: int) -> bool:

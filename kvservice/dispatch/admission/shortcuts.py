@@ -15,6 +15,7 @@ from dataclasses import replace
 from itertools import chain
 from operator import itemgetter
 from typing import Final, cast
+from weakref import WeakKeyDictionary
 
 from kvservice.commands.base.growth import Extending
 from kvservice.commands.internal.request_ids import COMMAND_AT, GROWING, ONCE
@@ -30,6 +31,7 @@ from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import RedanError
 from kvservice.node.acl.prefixes import EVERY_KEY, NO_KEY, Prefixes, prefixes_of
+from kvservice.node.acl.rules import User
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, are_alike
@@ -80,6 +82,8 @@ class Shortcuts:
         self._plain_for_trusted: dict[bytes, CommandSpec] = {}
         """Also the internal commands that stand for calls of the APIs."""
         self._set_level(NEWEST_LEVEL)
+        self._allowed: WeakKeyDictionary[User, tuple[Sequence[CommandSpec], list[Prefixes]]] = WeakKeyDictionary()
+        """What ``allowed_keys`` has found. Changing a user's rules creates a new User, so entries never go stale."""
         wrappers = [self._table.spec_for([name, b"", b""]) for name in (ONCE, GROWING)]
         self._with_request_id = {
             spec.name.upper().encode(): (spec, replace(spec, quick=True, counts_as=spec, summary=""))
@@ -241,8 +245,12 @@ class Shortcuts:
             return None
         if session.forbids is None:
             allowed = [EVERY_KEY] * len(specs)
+        elif (user := self._permissions.find(session.user)) is None:
+            allowed = [NO_KEY] * len(specs)
         else:
-            allowed = [*map(prefixes_of(self._permissions.find(session.user)).__getitem__, specs)]
+            if user not in self._allowed or self._allowed[user][0] is not specs:
+                self._allowed[user] = specs, [*map(prefixes_of(user).__getitem__, specs)]
+            allowed = self._allowed[user][1]
         if not session.is_on_replica:
             return allowed
         # A follower's cluster port answers PUBSUB itself (dispatch/clients/subscriber_counts).

@@ -12,6 +12,7 @@ from time import perf_counter_ns
 from typing import Final, cast
 
 from kvservice.commands.internal.transactions import EXEC, Whole
+from kvservice.dispatch.admission.plain_commands import why_not_batched
 from kvservice.dispatch.admission.rules import ANSWERED, answered
 from kvservice.dispatch.batch import CommandBatch
 from kvservice.dispatch.execution.command_meter import CommandMeter
@@ -31,7 +32,6 @@ from kvservice.state_machine.machine import Machine
 
 NAMES: Final = (b"GET", b"SET", b"MGET", b"PING", b"MULTI", b"EXEC")
 """The commands that compiled code runs without calling their Python function."""
-NAME_BYTES_MAX: Final = 16
 
 
 class CommandBatchRunner:
@@ -59,7 +59,8 @@ class CommandBatchRunner:
         by_name = machine.table.by_name
         self.specs = [by_name[name] for name in NAMES if name in by_name]
         """The commands that the front end may batch or answer; those of ``NAMES`` come first."""
-        self.specs += [spec for spec in machine.table.specs if _may_be_batched(spec) and spec not in self.specs]
+        others = [spec for spec in machine.table.with_subcommands() if spec not in self.specs]
+        self.specs += [spec for spec in others if why_not_batched(spec) is None]
 
     def apply(self, batch: CommandBatch) -> None:
         """Run a batch of the entry that is being applied. Hot path."""
@@ -161,20 +162,6 @@ def _end_for(counted: list[Session]) -> None:
     for session in counted:
         session.remove_pending()
         session.advance()
-
-
-def _may_be_batched(spec: CommandSpec) -> bool:
-    """Return whether a command is short, has its keys at fixed positions, and needs no admission check of its own."""
-    if spec.always_batched:
-        # XREADGROUP: the front checks for a small COUNT and no BLOCK. The reply of XREAD may be too large.
-        # JSON writes: the front checks that the path has one match at most.
-        return True
-    keys = spec.keys
-    if spec.blocking is not None:
-        # The pops and moves, except those that count their keys.
-        return keys.first == 1 and spec.find_keys is None and spec.blocking.waits is None
-    is_keyed = keys.first == 1 and keys.last in (1, -1) and spec.find_keys is None and spec.slot_keys is None
-    return is_keyed and spec.takes_fast_path and spec.needs_leader and len(spec.name) <= NAME_BYTES_MAX
 
 
 def _unexpected(_session: Session, _text: bytes) -> None:

@@ -1,0 +1,78 @@
+# Applies the answers of dispatch/admission/shortcuts to parsed commands. Included by front.pyx.
+
+cdef inline bint is_admitted(Transport transport, const Command* command) except -1:
+    """Return whether the client's WATCH, its ACL rules and the slot allow the fast path."""
+    cdef Front front = transport._front
+    if front._fast_path.owned is not None and not front._fast_path.is_here(command):
+        return False
+    if command.kind == TRANSACTION and transport._is_watching:
+        return False
+    return transport._prefixes is None or is_allowed(transport._prefixes, command, front._bounds.specs)
+
+
+cdef bint is_allowed(list prefixes, const Command* command, const Specs* specs) except -1:
+    """Return whether the user may run a command, and each of its keys or channels has a prefix that is allowed."""
+    cdef tuple of_spec = <tuple>prefixes[command.spec]
+    cdef Keys keys
+    cdef Command inner
+    if not of_spec:
+        return False
+    if command.kind == GET or command.kind == SET:
+        return has_prefix(of_spec, command.key, command.key_size)
+    if command.kind == TRANSACTION:
+        inner.end = command.text
+        for _ in range(command.text_size):
+            cut_again(inner.end, command.end, specs, &inner)
+            if not is_allowed(prefixes, &inner, specs):
+                return False
+        return len(<tuple>prefixes[MULTI_SPEC]) > 0
+    if specs.specs[command.spec].finds_keys:
+        found = keys_found(command, specs)
+        for key in found or ():
+            if not has_prefix(of_spec, key, len(key)):
+                return False
+        return found is not None
+    begin_keys(&keys, command, specs)
+    while next_key(&keys):
+        if not has_prefix(of_spec, keys.key, keys.key_size):
+            return False
+    return True
+
+
+cdef inline Py_ssize_t collected_bytes(Front front) noexcept:
+    return 0 if front._for_log is None else front._for_log._writes.size
+
+
+cdef bint passes_check(Transport transport, const Command* command, Py_ssize_t size) except -1:
+    """Ask ``Shortcuts.passes_check``. The client's input up to the end of the command has ``size`` bytes."""
+    cdef Front front = transport._front
+    cdef const Specs* specs = front._bounds.specs
+    cdef Command inner
+    if command.kind != TRANSACTION:
+        spec = <object>specs.specs[command.spec].command
+        return front._passes_check(transport._db, spec, arguments_of(command, specs), collected_bytes(front) + size)
+    inner.end = command.text
+    for _ in range(command.text_size):
+        cut_again(inner.end, command.end, specs, &inner)
+        if inner.is_checked and not passes_check(transport, &inner, size):
+            return False
+    return True
+
+
+cdef bint reserve_growth(Transport transport, const Command* command, Py_ssize_t size) except -1:
+    """Likewise ask ``Shortcuts.reserve_growth``."""
+    cdef Front front = transport._front
+    cdef const Specs* specs = front._bounds.specs
+    cdef Command inner
+    cdef list commands = []
+    if not command.is_write:
+        return False
+    if command.kind != TRANSACTION:
+        commands.append((<object>specs.specs[command.spec].command, arguments_of(command, specs)))
+    else:
+        inner.end = command.text
+        for args in decode_commands(command.text[: command.end - EXEC_BYTES - command.text]):
+            cut_again(inner.end, command.end, specs, &inner)
+            commands.append((<object>specs.specs[inner.spec].command, args))
+    follows_move = transport._follows_move or (transport._server != FRONT and transport._session.has_pending_move)
+    return front._reserve_growth(transport._db, commands, collected_bytes(front) + size, follows_move)
