@@ -68,7 +68,7 @@ SANITIZED_TESTS = $(addprefix tests/kvservice/commands/,test_common_commands.py 
 	state_machine/tables/test_sets_with_request_ids.py \
 	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \
 	$(addprefix tests/kvservice/commands/,base/test_long_double.py base/test_range_replies.py generic/test_scan.py geo hyperloglog strings/test_bits.py) \
-	tests/kvservice/protocol/test_glob.py \
+	tests/kvservice/protocol/test_glob.py tests/kvservice/commands/streams tests/kvservice/gateway/test_blocking_in_front.py \
 	$(addprefix tests/persistence/test_,durable.py framing.py) \
 	$(addprefix tests/replication/test_,wire_compiled.py forward_wire.py unauthenticated_peers.py)
 # CI runs the fuzz tests and the quick tests of these files under the sanitizers.

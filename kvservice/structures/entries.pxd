@@ -1,4 +1,3 @@
-from cpython.object cimport PyObject
 from libc.stdint cimport uint64_t
 
 
@@ -10,6 +9,3 @@ cdef struct Id:
 cdef Id id_of(object number) except *
 cdef object number_of(Id entry)
 cdef bytes packed(list texts)
-cdef bytes shown(Id entry)
-cdef Py_ssize_t measured(Id first, list fields, Id entry, list texts) except -1
-cdef list replies_after(object entries, object known, Py_ssize_t count, list ids, Py_ssize_t bytes_max)

@@ -12,16 +12,14 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from itertools import compress, islice
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Self, TypeVar
 from weakref import WeakSet
 
-import google_crc32c
-
-from kvservice.structures.packed import SharedList
+from kvservice.structures.id_blocks import ALL as ALL
+from kvservice.structures.id_blocks import FULL as FULL
+from kvservice.structures.id_blocks import IdBlock, IdBlocks, pair_digest
 from kvservice.structures.untracked import untracked
 
-FULL: Final = 100
-ALL: Final = 0xFFFFFFFF
 FACTOR: Final = 0x9E3779B1
 UNSUMMED_MAX: Final = 32
 """How many blocks of a large map may lack their digest. Computing one takes up to 0.1 ms."""
@@ -31,22 +29,16 @@ FREED_COST: Final = 10
 Held = TypeVar("Held")
 
 
-class Block(Generic[Held]):
+class Block(IdBlock[Held]):
     """A block of ids with their values, and the owner that may change it in place."""
 
-    __slots__ = ("digest", "ids", "owner", "values")
+    __slots__ = ()
 
     def __init__(self, ids: list[int], values: list[Held], owner: object) -> None:
         untracked(self)
         self.ids = untracked(ids)
         self.values = untracked(values)
         self.owner = owner
-        self.digest: int | None = None
-
-    @property
-    def count(self) -> int:
-        """The number of ids."""
-        return len(self.ids)
 
     def owned_by(self, owner: object) -> Block[Held]:
         """Return a copy of the block that belongs to ``owner``."""
@@ -56,42 +48,17 @@ class Block(Generic[Held]):
 
     def content_digest(self) -> int:
         """Return a checksum of the content."""
-        return sum(map(_pair_digest, self.ids, self.values))
+        return sum(map(pair_digest, self.ids, self.values))
 
 
-def _pair_digest(number: int, value: object) -> int:
-    return int(google_crc32c.value(f"({number}, {value!r})".encode()))
-
-
-class IdMap(Generic[Held]):
+class IdMap(IdBlocks[Held]):
     """The ids of one stream, consumer group or consumer, each with a value."""
 
-    __slots__ = ("_blocks", "_firsts", "_hint", "_owner", "n")
-
-    def __init__(self) -> None:
-        untracked(self)
-        self._blocks: SharedList[Block[Held]] = SharedList()
-        self._firsts: SharedList[int] = SharedList()
-        """The first id of each block."""
-        self._owner = object()
-        self._hint = (0, 0)
-        """The start position and index of the last block found, because positions are mostly read in sequence."""
-        self.n = 0
-
-    def __len__(self) -> int:
-        return self.n
-
-    def __contains__(self, number: int) -> bool:
-        at = bisect_right(self._firsts, number) - 1
-        if at < 0:
-            return False
-        ids = self._blocks[at].ids
-        place = bisect_left(ids, number)
-        return place < len(ids) and ids[place] == number
+    __slots__ = ()
 
     def copy(self) -> Self:
         """Return a copy. Both sides give up ownership of the blocks that they now share."""
-        new = untracked(object.__new__(type(self)))
+        new = untracked(type(self).__new__(type(self)))
         new._blocks, new._firsts, new.n = self._blocks.copy(), self._firsts.copy(), self.n
         self._owner, new._owner, new._hint = object(), object(), (0, 0)
         return new
@@ -119,102 +86,18 @@ class IdMap(Generic[Held]):
         self._blocks.insert(at, block)
         self._firsts.insert(at, first)
 
-    # -- one id -------------------------------------------------------------------------------------------------------
-
-    def get(self, number: int) -> Held | None:
-        """Return the value of an id, or None."""
-        at = bisect_right(self._firsts, number) - 1
-        if at < 0:
-            return None
-        block = self._blocks[at]
-        place = bisect_left(block.ids, number)
-        return block.values[place] if place < len(block.ids) and block.ids[place] == number else None
-
-    def put(self, number: int, value: Held) -> bool:
-        """Set the value of an id; return whether the id is new. Hot path for the highest id."""
-        at = bisect_right(self._firsts, number) - 1
-        if at < 0:
-            if not self._blocks or len(self._blocks[0].ids) >= FULL:
-                self._begin(0, number, value)
-                return True
-            at = 0
-        block = self._own_with_digest(at)
-        ids = block.ids
-        place = len(ids) if number > ids[-1] else bisect_left(ids, number)
-        if place < len(ids) and ids[place] == number:
-            if block.digest is not None:
-                block.digest += _pair_digest(number, value) - _pair_digest(number, block.values[place])
-            block.values[place] = value
-            return False
-        if len(ids) >= FULL:
-            if place == len(ids):
-                # Start a new block instead of splitting, so that ascending ids leave full blocks.
-                self._begin(at + 1, number, value)
-                return True
-            half = FULL // 2
-            self._insert(at + 1, Block(ids[half:], block.values[half:], self._owner), ids[half])
-            self._own(at)
-            del ids[half:], block.values[half:]
-            if place > half:
-                at, place = at + 1, place - half
-                block = self._blocks[at]
-        block.ids.insert(place, number)
-        block.values.insert(place, value)
-        if block.digest is not None:
-            block.digest += _pair_digest(number, value)
-        if place == 0:
-            self._firsts[at] = number
-        self.n += 1
-        self._hint = (0, 0)
-        return True
-
-    def _begin(self, at: int, number: int, value: Held) -> None:
-        self._insert(at, Block([number], [value], self._owner), number)
-        self.n += 1
+    def _begin(self, at: int, numbers: list[int], value: Held) -> None:
+        """Insert a block with some ids, all with the same value."""
+        self._insert(at, Block(numbers, [value] * len(numbers), self._owner), numbers[0])
+        self.n += len(numbers)
         self._hint = (0, 0)
 
-    def pop(self, number: int) -> Held | None:
-        """Remove an id; return its value, or None if it was absent."""
-        if number not in self:
-            return None
-        at = bisect_right(self._firsts, number) - 1
-        block = self._own_with_digest(at)
-        place = bisect_left(block.ids, number)
-        del block.ids[place]
-        value = block.values.pop(place)
-        if block.digest is not None:
-            block.digest -= _pair_digest(number, value)
-        if block.ids:
-            self._firsts[at] = block.ids[0]
-        else:
-            del self._blocks[at], self._firsts[at]
-        self.n -= 1
-        self._hint = (0, 0)
-        return value
-
-    # -- several ------------------------------------------------------------------------------------------------------
-
-    @property
-    def first(self) -> int | None:
-        """The lowest id."""
-        return self._firsts[0] if self._firsts else None
-
-    @property
-    def last(self) -> int | None:
-        """The highest id."""
-        return self._blocks[-1].ids[-1] if self._blocks else None
-
-    def between(self, first: int, last: int, count: int = ALL) -> list[tuple[int, Held]]:
-        """Return up to ``count`` ids with their values, from ``first`` to ``last`` inclusive."""
-        found: list[tuple[int, Held]] = []
-        at = max(0, bisect_right(self._firsts, first) - 1)
-        while len(found) < count and at < len(self._blocks) and self._firsts[at] <= last:
-            block = self._blocks[at]
-            start = bisect_left(block.ids, first)
-            end = min(bisect_right(block.ids, last), start + count - len(found))
-            found += zip(block.ids[start:end], block.values[start:end], strict=True)
-            at += 1
-        return found
+    def _split(self, at: int) -> None:
+        """Move the upper half of a full block, which this map owns, into a new one."""
+        block, half = self._blocks[at], FULL // 2
+        self._insert(at + 1, Block(block.ids[half:], block.values[half:], self._owner), block.ids[half])
+        self._own(at)
+        del block.ids[half:], block.values[half:]
 
     def between_reversed(self, last: int, first: int, count: int = ALL) -> list[tuple[int, Held]]:
         """Return up to ``count`` ids with their values, from ``last`` down to ``first`` inclusive."""
@@ -227,19 +110,6 @@ class IdMap(Generic[Held]):
             found += zip(block.ids[start:end][::-1], block.values[start:end][::-1], strict=True)
             at -= 1
         return found
-
-    def put_above(self, numbers: list[int], value: Held) -> None:
-        """Append ascending ids that are above all others, all with the same value. Hot path."""
-        room = FULL - len(self._blocks[-1].ids) if self._blocks else 0
-        if room > 0:
-            block = self._own(len(self._blocks) - 1)
-            block.ids += numbers[:room]
-            block.values += [value] * len(numbers[:room])
-        for start in range(max(0, room), len(numbers), FULL):
-            some = numbers[start : start + FULL]
-            self._insert(len(self._blocks), Block(some, [value] * len(some), self._owner), some[0])
-        self.n += len(numbers)
-        self._hint = (0, 0)
 
     def _runs(self, numbers: list[int]) -> Iterator[tuple[int, list[int]]]:
         """Group ascending ids by the only block that can hold them; yield (block index or -1, ids)."""

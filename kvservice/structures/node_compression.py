@@ -3,7 +3,7 @@
 As Python objects, an entry of a few bytes takes 120 bytes. The entries of a node mostly have the same fields and
 similar ids, so compressed they take about as much as in Redis's listpack. The format is never stored or sent.
 
-Cost (100 short entries): 20 us to compress, and as much to decompress.
+Cost (100 short entries): 20 us to compress, and less to decompress.
 """
 
 from __future__ import annotations
@@ -16,12 +16,13 @@ from typing import Final
 import msgspec
 from zstandard import ZstdCompressor, ZstdDecompressor
 
+from kvservice.structures.entries import node_content
+
 ID_BYTES: Final = 16
 CACHED_NODES: Final = 64
 """How many nodes stay decompressed, so that a consumer which reads a few entries at a time pays once for each node."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(tuple[list[bytes], list[bytes]]).decode
 
 
 class _Contexts(local):
@@ -45,5 +46,4 @@ def compressed(ids: list[int], bodies: list[bytes]) -> bytes:
 @lru_cache(CACHED_NODES)
 def decompressed(content: bytes) -> tuple[list[int], list[bytes]]:
     """Return the ids and bodies of a node. The caller must not change them."""
-    ids, bodies = _decode(_contexts.decompress(content))
-    return [*map(int.from_bytes, ids)], bodies
+    return node_content(_contexts.decompress(content))

@@ -20,7 +20,9 @@ from typing import Final, NamedTuple, cast
 
 import google_crc32c
 
-from kvservice.structures.entries import entry_bytes, ids_repr
+from kvservice.structures.entries import ENTRY_BYTES as ENTRY_BYTES
+from kvservice.structures.entries import NodeFields, ids_repr
+from kvservice.structures.id_blocks import IdBlocks
 from kvservice.structures.id_map import Block, DigestedIdMap
 from kvservice.structures.node_compression import compressed, decompressed
 from kvservice.structures.untracked import untracked
@@ -28,13 +30,6 @@ from kvservice.structures.untracked import untracked
 SEQUENCE_BITS: Final = 64
 SEQUENCE_MAX: Final = (1 << SEQUENCE_BITS) - 1
 
-NODE_ENTRIES_MAX: Final = 100
-NODE_BYTES_MAX: Final = 4096
-"""The defaults of Redis; 0 means no limit."""
-LISTPACK_BYTES_MAX: Final = 1 << 30
-
-ENTRY_BYTES: Final = 110
-"""What an entry costs beyond its body, unless it is compressed."""
 COMPRESSED_BYTES: Final = 330
 """What a compressed node costs beyond its content."""
 COMPRESSED_FROM: Final = 1.5
@@ -66,10 +61,10 @@ class Kept(NamedTuple):
     """The size of the listpack, assuming that both counts in its header are below 128."""
 
 
-class Node(Block[bytes]):
+class Node(NodeFields, Block[bytes]):
     """The entries that Redis would keep in one listpack."""
 
-    __slots__ = ("fields", "first_id", "had", "last_id", "size")
+    __slots__ = ()
 
     def __init__(self, ids: list[int], values: list[bytes], kept: Kept) -> None:
         super().__init__(ids, values, None)
@@ -88,7 +83,7 @@ class Node(Block[bytes]):
 
     def owned_by(self, owner: object) -> Node:
         """Return a copy of the node that belongs to ``owner``."""
-        node = untracked(object.__new__(Node))
+        node = untracked(Node.__new__(Node))
         node.ids, node.values = untracked(self.ids.copy()), untracked(self.values.copy())
         node.owner, node.digest = owner, None
         node.first_id, node.fields, node.last_id = self.first_id, self.fields, self.last_id
@@ -98,13 +93,6 @@ class Node(Block[bytes]):
     def content_digest(self) -> int:
         """Return a checksum of the content."""
         return int(google_crc32c.value(b"(%a, %b)%b" % (self.kept, ids_repr(self.ids), b"".join(self.values))))
-
-    def takes(self, texts_bytes: int, entries_max: int, bytes_max: int) -> bool:
-        """Return whether the node has room for another entry."""
-        had, size = self.had, self.size
-        if had >= 1 << 7:
-            size += number_bytes(len(self.ids)) + number_bytes(had - len(self.ids)) - 4
-        return size + texts_bytes < (bytes_max or LISTPACK_BYTES_MAX) and (not entries_max or had < entries_max)
 
 
 class CompressedNode(Node):
@@ -143,12 +131,10 @@ class CompressedNode(Node):
 class Entries(DigestedIdMap[bytes]):
     """The entries of one stream, each with its packed fields and values."""
 
-    __slots__ = ("_opened_id", "heap")
+    __slots__ = ("_opened_id",)
 
     def __init__(self) -> None:
         super().__init__()
-        self.heap = 0
-        """Memory in bytes."""
         self._opened_id = 0
         """The last id of the node that was decompressed last, other than the oldest."""
 
@@ -182,23 +168,13 @@ class Entries(DigestedIdMap[bytes]):
             smaller = self._blocks[at] = CompressedNode(node)
             self.heap += smaller.cost - cost
 
-    def add(self, entry_id: int, texts: Sequence[bytes], body: bytes, entries_max: int, bytes_max: int) -> None:
-        """Append an entry. Hot path."""
-        blocks = self._blocks
-        if blocks and cast("Node", blocks[-1]).takes(sum(map(len, texts)), entries_max, bytes_max):
-            node = cast("Node", self._own(len(blocks) - 1))
-        else:
-            fields = [*texts[::2]]
-            size = EMPTY_NODE_BYTES + number_bytes(len(fields)) + sum(map(text_bytes, fields))
-            node = Node([], [], Kept(entry_id, fields, entry_id, 0, size))
-            self.begin(node, entry_id)
-        node.ids.append(entry_id)
-        node.values.append(body)
-        node.last_id = entry_id
-        node.had += 1
-        node.size += entry_bytes(node.first_id, node.fields, entry_id, texts)
-        self.n += 1
-        self.heap += ENTRY_BYTES + len(body)
+    def begin_for(self, entry_id: int, texts: list[bytes]) -> Node:
+        """Append an empty node for an entry that the last one has no room for."""
+        fields = texts[::2]
+        size = EMPTY_NODE_BYTES + number_bytes(len(fields)) + sum(map(text_bytes, fields))
+        node = Node([], [], Kept(entry_id, fields, entry_id, 0, size))
+        self.begin(node, entry_id)
+        return node
 
     def begin(self, node: Node, entry_id: int) -> None:
         """Append a node whose first entry has, or will have, the id ``entry_id``."""
@@ -222,7 +198,7 @@ class Entries(DigestedIdMap[bytes]):
 
     def pop(self, number: int) -> bytes | None:
         """Remove an entry; return its body, or None if it was absent."""
-        body = super().pop(number)
+        body = IdBlocks.pop(self, number)
         if body is not None:
             self.heap -= ENTRY_BYTES + len(body)
         return body
@@ -240,7 +216,7 @@ class Entries(DigestedIdMap[bytes]):
 
     def nodes(self) -> Sequence[Node]:
         """Return all nodes. The caller must not change them."""
-        return cast("Sequence[Node]", self._blocks)
+        return self._blocks  # type: ignore[return-value]
 
     def ids_by_node(self) -> Iterator[list[int]]:
         """Yield the ids of each node, oldest first. The caller may remove those that it has got."""
@@ -267,7 +243,7 @@ def number_bytes(number: int) -> int:
 
 
 def text_bytes(text: bytes) -> int:
-    """Return the size of a string in a listpack, which stores a canonical integer as a number. Hot path."""
+    """Return the size of a string in a listpack, which stores a canonical integer as a number."""
     size = len(text)
     if size <= NUMBER_DIGITS_MAX and text[-1:].isdigit() and _NUMBER.fullmatch(text):
         number = int(text)

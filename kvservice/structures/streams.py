@@ -12,26 +12,24 @@ Leaves to the caller: passing ascending ids to ``add``, and the semantics of com
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from typing import Final, TypeAlias
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import google_crc32c
 import msgspec
 
-from kvservice.structures.entries import body_of
+from kvservice.structures.entries import add_entry, stream_cost
 from kvservice.structures.id_map import ALL, DigestedIdMap, IdMap
 from kvservice.structures.idempotence import DURATION_S, IDS_MAX, Idempotence
 from kvservice.structures.name_map import NameMap
 from kvservice.structures.node_compression import ID_BYTES as ID_BYTES
+from kvservice.structures.stream_nodes import SEQUENCE_BITS as SEQUENCE_BITS
+from kvservice.structures.stream_nodes import SEQUENCE_MAX as SEQUENCE_MAX
 from kvservice.structures.stream_nodes import (
-    NODE_BYTES_MAX,
-    NODE_ENTRIES_MAX,
     Entries,
     Kept,
     Node,
 )
-from kvservice.structures.stream_nodes import SEQUENCE_BITS as SEQUENCE_BITS
-from kvservice.structures.stream_nodes import SEQUENCE_MAX as SEQUENCE_MAX
 from kvservice.structures.untracked import untracked
 
 ID_BITS: Final = 128
@@ -155,18 +153,14 @@ class Group:
         if self.by_time is not None:
             self.by_time.put(place_in_time(entry_id, pending), entry_id)
 
-    def unindex(self, entry_id: int, pending: PendingEntry) -> None:
-        """Remove a pending entry from ``by_time``, if it is there."""
-        if self.by_time is not None:
-            self.by_time.pop(place_in_time(entry_id, pending))
-
     def disown(self, entry_id: int, pending: PendingEntry) -> None:
         """Remove a pending entry from everything but ``pending``."""
         if isinstance(pending, Released):
             self.released.pop(pending.turn)
         else:
             self.consumers[pending.consumer].pending.pop(entry_id)
-        self.unindex(entry_id, pending)
+        if self.by_time is not None:
+            self.by_time.pop(place_in_time(entry_id, pending))
 
 
 class Stream(msgspec.Struct, gc=False, eq=False):
@@ -196,33 +190,31 @@ class Stream(msgspec.Struct, gc=False, eq=False):
             length += 1 + len(group.consumers) + len(group.pending)
         return length if self.idempotence is None else length + 1 + len(self.idempotence)
 
-    @property
-    def cost(self) -> int:
-        """Estimated memory in bytes, updated on every change."""
-        return self.heap + self.entries.heap + (0 if self.idempotence is None else self.idempotence.heap)
+    def __bool__(self) -> bool:
+        return True
+
+    if TYPE_CHECKING:
+
+        @property
+        def cost(self) -> int:
+            """Estimated memory in bytes, updated on every change."""
+
+    else:
+        cost = property(stream_cost)
 
     def __sizeof__(self) -> int:
         return self.cost
 
     # -- entries ------------------------------------------------------------------------------------------------------
 
-    def add(
-        self,
-        entry_id: int,
-        texts: Sequence[bytes],
-        entries_max: int = NODE_ENTRIES_MAX,
-        bytes_max: int = NODE_BYTES_MAX,
-    ) -> None:
-        """Append an entry with a new highest id. The last two arguments limit the size of a node. Hot path."""
-        self.entries.add(entry_id, texts, body_of(texts), entries_max, bytes_max)
-        self.last_id = entry_id
-        self.added += 1
+    add = add_entry
 
     def remove(self, entry_id: int) -> bool:
         """Delete an entry; return whether it existed."""
-        if not self.drop(entry_id):
+        if self.entries.pop(entry_id) is None:
             return False
-        self.deleted_id = max(self.deleted_id, entry_id)
+        if entry_id > self.deleted_id:
+            self.deleted_id = entry_id
         return True
 
     def drop(self, entry_id: int) -> bool:
@@ -318,13 +310,15 @@ class Stream(msgspec.Struct, gc=False, eq=False):
         group.index(entry_id, released)
 
     def deliver_all(self, group: Group, ids: list[int], delivery: Delivery) -> None:
-        """Make ascending entries pending for a consumer. Hot path when they are above all pending entries."""
+        """Make ascending entries pending for a consumer, which counts as its activity. Hot path."""
+        consumer = group.consumers[delivery.consumer]
+        consumer.active_ms = delivery.time_ms
         if (group.pending.last or 0) >= ids[0] or group.by_time is not None:
             for entry_id in ids:
                 self.deliver(group, entry_id, delivery)
             return
         group.pending.put_above(ids, delivery)
-        group.consumers[delivery.consumer].pending.put_above(ids, None)
+        consumer.pending.put_above(ids, None)
         self.heap += DELIVERY_BYTES * len(ids)
 
     def deliver_again(self, group: Group, ids: list[int], after: Callable[[PendingEntry], Delivery]) -> None:

@@ -50,7 +50,7 @@ LIMITS = {
     "commands.streams.ids": {"ID_TEXT_BYTES_MAX": 127},
     "commands.streams.information": {"SHOWN_COUNT": 10},
     "commands.streams.pending": {"CLAIMED_COUNT": 100, "LOOKED_AT_FACTOR": 10},
-    "commands.streams.trimming": {"NODES_TRIMMED_MAX": 100, "TRIMMED_DEFAULT": 10_000, "TRIMMED_MAX": 1_000_000},
+    "commands.streams.adding": {"NODES_TRIMMED_MAX": 100, "TRIMMED_DEFAULT": 10_000, "TRIMMED_MAX": 1_000_000},
     "commands.strings.lcs": {"CELL_BYTES": 4},
     "documents.limits": {
         "DOCUMENT_BYTES_MAX": 16 << 20,
@@ -146,8 +146,8 @@ LIMITS = {
         "SIZES": range(1, 10001),
         "RECLAIMED_MAX": 2,
     },
+    "structures.entries": {"LISTPACK_BYTES_MAX": 1024 << 20},
     "structures.stream_nodes": {
-        "LISTPACK_BYTES_MAX": 1024 << 20,
         "EMPTY_NODE_BYTES": 13,
         "NUMBER_BYTES": ((12, 3), (15, 4), (23, 5), (31, 6)),
         "LONG_NUMBER_BYTES": 10,

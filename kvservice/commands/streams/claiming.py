@@ -8,12 +8,15 @@ Guarantees: replies and replicated state do not depend on whether the index exis
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final, cast
 
 from kvservice.commands.streams.consumers import one_more
 from kvservice.commands.streams.ids import shown
+from kvservice.commands.streams.reading import Reading
 from kvservice.keyspace.pausing import PIECE, each, paced, pause
 from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures.id_map import IdMap
 from kvservice.structures.streams import ID_BITS, ID_MAX, Delivery, Group, Stream, place_in_time
@@ -73,3 +76,17 @@ def may_be_claimed(group: Group, latest_ms: int) -> bool:
         return False
     first = 0 if group.by_time is None else group.by_time.first
     return first is not None and first >> ID_BITS <= latest_ms
+
+
+def due_test(args: Args) -> Callable[[object, int], bool] | None:
+    """For an XREADGROUP with CLAIM, return a test of whether a value may have an entry for it at some time."""
+    reading = Reading(args)
+    name, idle_ms = reading.group or b"", reading.claim_ms
+    if idle_ms is None:
+        return None
+
+    def is_due(value: object, now_ms: int) -> bool:
+        group = value.groups.shared.get(name) if isinstance(value, Stream) else None
+        return group is not None and may_be_claimed(group, now_ms - idle_ms)
+
+    return is_due

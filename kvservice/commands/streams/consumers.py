@@ -1,3 +1,4 @@
+# cython: nonecheck=True, annotation_typing=False
 """Looks up and changes consumer groups and their consumers, for the stream commands.
 
 A command that changes groups gets its stream from ``opened`` (commands/base/collections) like any other write, but ends

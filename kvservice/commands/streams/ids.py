@@ -1,4 +1,4 @@
-"""Parses and formats the ids of stream entries, and formats entries as replies.
+"""Parses and formats the ids of stream entries.
 
 An id is stored as one integer (kvservice/structures/streams). Its text is ``milliseconds-sequence``; some commands
 allow the sequence to be left out.
@@ -10,48 +10,35 @@ Reference: redis/src/t_stream.c, streamGenericParseIDOrReply and streamParseInte
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
-from typing import Final, cast
+from typing import Final
 
 from kvservice.errors import RequestError
-from kvservice.protocol.reply import Reply
-from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS, SEQUENCE_MAX
+from kvservice.structures.entries import parsed_id, parsed_part
+from kvservice.structures.entries import shown as shown
+from kvservice.structures.streams import ID_MAX, SEQUENCE_MAX
 
 BAD_ID: Final = "Invalid stream ID specified as stream command argument"
 BAD_FIRST: Final = "invalid start ID for the interval"
 BAD_LAST: Final = "invalid end ID for the interval"
 
-DIGITS_MAX: Final = 19
-"""A number with at most this many digits is always below 2^64."""
 ID_TEXT_BYTES_MAX: Final = 127
-_NUMBER: Final = re.compile(rb"[ \t-\r]*([-+]?)([0-9]+)")
+_DIGITS: Final = re.compile(rb"\s*[-+]?([0-9]+)")
 
 
 def id_of(text: bytes, missing_sequence: int = 0) -> int:
     """Parse an id; ``missing_sequence`` is used if it has no sequence. Raise RequestError."""
-    if text.isdigit() and len(text) <= DIGITS_MAX:
-        return int(text) << SEQUENCE_BITS | missing_sequence
-    if len(text) > ID_TEXT_BYTES_MAX:
+    if len(text) > ID_TEXT_BYTES_MAX or (entry_id := parsed_id(text, missing_sequence)) is None:
         raise RequestError(BAD_ID)
-    # Redis reads a text up to its first zero byte.
-    milliseconds, dash, sequence = text.partition(b"\0")[0].partition(b"-")
-    return number_of(milliseconds) << SEQUENCE_BITS | (number_of(sequence) if dash else missing_sequence)
+    return entry_id
 
 
 def number_of(text: bytes) -> int:
     """Parse one part of an id. Raise RequestError."""
-    if text.isdigit() and len(text) <= DIGITS_MAX:
-        return int(text)
-    # Redis falls back to strtoull where its own parser fails, so accept what that accepts.
-    found = _NUMBER.fullmatch(text)
-    if found is None:
+    if len(text) > ID_TEXT_BYTES_MAX and (found := _DIGITS.fullmatch(text)):
+        int(found[1])  # This fails for thousands of digits, as it does on the members of a release.
+    if (number := parsed_part(text)) is None:
         raise RequestError(BAD_ID)
-    sign, digits = found.groups()
-    number = int(digits)
-    is_negative = text[:1] == b"-" and digits[:1] != b"0" and number <= 1 << 63
-    if number > SEQUENCE_MAX or is_negative:
-        raise RequestError(BAD_ID)
-    return -number & SEQUENCE_MAX if sign == b"-" else number
+    return number
 
 
 def first_of(text: bytes) -> int:
@@ -76,14 +63,3 @@ def last_of(text: bytes) -> int:
     if last < 0:
         raise RequestError(BAD_LAST)
     return last
-
-
-def shown(entry_id: int) -> bytes:
-    """Return the text of an id."""
-    return b"%d-%d" % (entry_id >> SEQUENCE_BITS, entry_id & SEQUENCE_MAX)
-
-
-def entries_shown(entries: Iterable[tuple[int, list[bytes]]]) -> list[Reply]:
-    """Return entries as a reply: each is its id and a list of its fields and values."""
-    # ``shown`` is inlined, because there may be very many entries.
-    return [[b"%d-%d" % (each >> SEQUENCE_BITS, each & SEQUENCE_MAX), cast("Reply", texts)] for each, texts in entries]

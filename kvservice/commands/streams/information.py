@@ -21,7 +21,7 @@ from kvservice.commands.base.collections import read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import LONG_FROM, later, spans
 from kvservice.commands.streams.consumers import bad_syntax, named_group
-from kvservice.commands.streams.ids import entries_shown, shown
+from kvservice.commands.streams.ids import shown
 from kvservice.commands.streams.progress import lag_of
 from kvservice.commands.streams.reading import entries_after
 from kvservice.errors import RequestError
@@ -30,6 +30,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
+from kvservice.structures.entries import answered
 from kvservice.structures.id_map import ALL, Held, IdMap
 from kvservice.structures.idempotence import Idempotence
 from kvservice.structures.streams import ID_MAX, Consumer, Group
@@ -207,8 +208,8 @@ def about_stream(ctx: Context, args: Args) -> Reply:
     if stream.idempotence is not None:
         figures |= _about_producers(ctx, stream.idempotence)
     if count is None:
-        first = entries_shown(stream.between(0, ID_MAX, 1))
-        last = entries_shown(stream.between_reversed(ID_MAX, 0, 1))
+        first = answered(stream.entries.between(0, ID_MAX, 1))
+        last = answered(stream.entries.between_reversed(ID_MAX, 0, 1))
         return figures | {
             b"groups": len(stream.groups),
             b"first-entry": first[0] if first else None,

@@ -1,4 +1,4 @@
-"""XACK, XPENDING, XCLAIM and XAUTOCLAIM: the entries that were delivered to consumers and not acknowledged yet.
+"""XPENDING, XCLAIM and XAUTOCLAIM: the entries that were delivered to consumers and not acknowledged yet.
 
 Guarantees: errors are raised before anything has changed. Times are the timestamps of the log.
 Reference: the Redis command pages of these commands; redis/src/t_stream.c for the order of the checks.
@@ -15,9 +15,8 @@ from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.collections import opened, read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.write_replies import fitting_count, is_full, too_many_entries
-from kvservice.commands.streams import groups_compiled
 from kvservice.commands.streams.consumers import count_lookup, group_of, noted, one_more, quoted, seen
-from kvservice.commands.streams.ids import entries_shown, first_of, id_of, last_of, shown
+from kvservice.commands.streams.ids import first_of, id_of, last_of, shown
 from kvservice.commands.streams.repeats import check_repeats
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import each, pause
@@ -26,7 +25,8 @@ from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
-from kvservice.structures.streams import ID_MAX, Delivery, Group, PendingEntry, Released, texts_in
+from kvservice.structures.entries import answer_of, answered
+from kvservice.structures.streams import ID_MAX, Delivery, Group, PendingEntry, Released
 
 PIECE: Final = 100
 """Pending entries are read in pieces of this size."""
@@ -38,26 +38,6 @@ BAD_COUNT: Final = "COUNT must be > 0"
 _OF_NAMED: Final = "O(N) where N is the number of IDs named"
 
 command = CommandGroup("stream")
-
-
-@command("xack key:0 group id+", "write fast", keys="RW update", since="5.0.0", complexity=_OF_NAMED)
-def xack(ctx: Context, args: Args) -> Reply:
-    """Acknowledges entries that were delivered to a consumer group."""
-    count_lookup(ctx, args[1])
-    stream = opened(ctx, args[1], Stream)
-    group = stream.groups.get(args[2])
-    if group is None:
-        return 0
-    ids = [id_of(text) for text in each(args[3:])]
-    cost = stream.cost
-    confirmed = sum([stream.confirm(group, entry_id) for entry_id in each(ids)])
-    if confirmed:
-        noted(ctx, stream, cost, confirmed)
-    return confirmed
-
-
-groups_compiled.take_xack(xack)
-command.use_compiled("xack", groups_compiled.xack)
 
 
 class PendingRange(NamedTuple):
@@ -111,7 +91,7 @@ def _pending_in(ctx: Context, group: Group, wanted: PendingRange) -> Reply:
     now_ms = ctx.clock.now_ms
     if wanted.count_max and (wanted.consumer is None or wanted.consumer in group.consumers):
         for looked_at, (entry_id, delivery) in enumerate(
-            _deliveries(group, wanted.first, wanted.last, wanted.consumer)
+            _deliveries(group, wanted.first, wanted.last, wanted.consumer, wanted.count_max)
         ):
             ctx.expect(looked_at)
             idle_ms, is_released = now_ms - delivery.time_ms, isinstance(delivery, Released)
@@ -124,20 +104,40 @@ def _pending_in(ctx: Context, group: Group, wanted: PendingRange) -> Reply:
 
 
 def _deliveries(
-    group: Group, first: int, last: int = ID_MAX, consumer: bytes | None = None
+    group: Group, first: int, last: int, consumer: bytes | None, expected: int
 ) -> Iterator[tuple[int, PendingEntry]]:
-    """Yield the pending entries in a range of ids, of one consumer or of all. The group may change meanwhile."""
+    """Yield the pending entries in a range of ids, of one consumer or of all. The group may change meanwhile.
+
+    ``expected`` is how many the caller is likely to take.
+    """
+    count = min(expected, PIECE)
     while first <= last:
         if consumer is None:
-            piece = group.pending.between(first, last, PIECE)
+            piece = group.pending.between(first, last, count)
         else:
-            ids = group.consumers[consumer].pending.between(first, last, PIECE)
+            ids = group.consumers[consumer].pending.between(first, last, count)
             piece = [(entry_id, delivery) for entry_id, _ in ids if (delivery := group.pending.get(entry_id))]
         if not piece:
             return
         yield from piece
-        first = piece[-1][0] + 1
+        first, count = piece[-1][0] + 1, PIECE
         pause()
+
+
+def delivered_again(ctx: Context, stream: Stream, group: Group, name: bytes, after_id: int, count: int) -> list[Reply]:
+    """For XREADGROUP with an id, return a consumer's pending entries; a deleted entry has no fields."""
+    ids = [entry_id for entry_id, _ in group.consumers[name].pending.between(after_id + 1, ID_MAX, count)]
+    bodies = stream.entries.values_of(ids)
+    there = [(entry_id, body) for entry_id, body in zip(ids, bodies, strict=True) if body is not None]
+    now_ms, level = ctx.clock.now_ms, ctx.tables.level
+    stream.deliver_again(
+        group, [entry_id for entry_id, _ in there], lambda last: Delivery(name, now_ms, one_more(last.times, level))
+    )
+    answers = iter(answered(there))
+    return [
+        [shown(entry_id), NULL_ARRAY] if body is None else next(answers)
+        for entry_id, body in zip(ids, bodies, strict=True)
+    ]
 
 
 # -- claiming ---------------------------------------------------------------------------------------------------------
@@ -164,7 +164,7 @@ class Claim:
         self.deleted: list[Reply] = []
         self.answered_bytes = 0
         self._ctx = ctx
-        self._now_ms = ctx.clock.now_ms
+        self._now_ms, self._level = ctx.clock.now_ms, ctx.level
         self._stream = stream
         self._group = group
         self._terms = terms
@@ -189,11 +189,11 @@ class Claim:
         if terms.times >= 0:
             times = terms.times
         elif not terms.wants_ids:
-            times = one_more(times, self._ctx.tables.level)
+            times = one_more(times, self._level)
         stream.deliver(group, entry_id, Delivery(self._name, terms.time_ms, times))
         self._consumer.active_ms = self._now_ms
         self.answered_bytes += 0 if terms.wants_ids else len(body)
-        self.claimed += [shown(entry_id)] if terms.wants_ids else entries_shown([(entry_id, texts_in(body))])
+        self.claimed.append(shown(entry_id) if terms.wants_ids else answer_of(entry_id, body))
 
     def end(self) -> int:
         """Update the accounting; return the number of entries that were claimed or dropped."""
@@ -311,7 +311,7 @@ def xautoclaim(ctx: Context, args: Args) -> Reply:
     ctx.expect(min(count * LOOKED_AT_FACTOR, len(group.pending)))
     claim = Claim(ctx, args, stream, group, Terms(idle_ms, wants_ids, ctx.clock.now_ms))
     next_id = 0
-    for looked_at, (entry_id, delivery) in enumerate(_deliveries(group, first)):
+    for looked_at, (entry_id, delivery) in enumerate(_deliveries(group, first, ID_MAX, None, count + 1)):
         has_enough = len(claim.claimed) + len(claim.deleted) == count or is_full(ctx, claim.answered_bytes)
         if has_enough or looked_at == count * LOOKED_AT_FACTOR:
             next_id = entry_id

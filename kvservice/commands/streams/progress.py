@@ -30,15 +30,18 @@ def lag_of(stream: Stream, group: Group, level: int) -> int | None:
 def note_read(stream: Stream, group: Group, ids: list[int], level: int) -> None:
     """Advance a group over some entries, given in order, that it had not read before. Hot path."""
     read, last_id = group.read, group.last_id
-    for at, entry_id in enumerate(ids):
+    first = stream.entries.first or 0
+    left = len(ids)
+    for entry_id in ids:
         if level < GROUP_LAG_IS_AS_IN_REDIS:
             is_next = not _misses_entries(stream, entry_id)
         else:
-            is_next = last_id >= (stream.entries.first or 0) and not _misses_entries(stream, last_id)
+            is_next = last_id >= first and last_id > stream.deleted_id
         if read is not None and is_next:
-            read += len(ids) - at
+            read += left
             break
         read, last_id = _count_up_to(stream, entry_id, level), entry_id
+        left -= 1
     group.read, group.last_id = read, ids[-1]
 
 

@@ -1,3 +1,4 @@
+# cython: nonecheck=True
 """XREAD: reads the entries of some streams after given ids, and may block until there are some.
 
 ``Reading`` parses the arguments of XREADGROUP as well.
@@ -10,16 +11,18 @@ Reference: redis/src/t_stream.c, xreadCommand.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import lru_cache, partial
-from typing import Final, cast
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, TypeAlias
 
-from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
+import cython
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer, upper
 from kvservice.commands.base.blocking import TIMEOUT_MS_MAX
 from kvservice.commands.base.collections import found, read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.ids import id_of, shown
-from kvservice.commands.streams.repeats import bodies_after, check_repeats
+from kvservice.commands.streams.repeats import check_repeats, read_again
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import PIECE, pause
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
@@ -36,16 +39,15 @@ NEW_IN_GROUP: Final = (
 )
 LAST: Final = b"$"
 LAST_ENTRY: Final = b"+"
-BLOCK: Final = b"BLOCK"
-REMEMBERED_BYTES_MAX: Final = 512
+
+Word: TypeAlias = bytes
+"""Unlike ``bytes``, it is no C type, and so allows the subclass that key finders get."""
 
 command = CommandGroup("stream")
 
 
 class Reading:
     """The parsed arguments of XREAD or XREADGROUP."""
-
-    __slots__ = ("block_ms", "claim_ms", "consumer", "count", "group", "ids_at", "keeps_pending", "keys")
 
     def __init__(self, args: Args, level: int = NEWEST_LEVEL) -> None:
         self.block_ms: int | None = None
@@ -61,28 +63,25 @@ class Reading:
         self.keys: Sequence[bytes] = ()
         self.ids_at = 0
         """Where the ids begin, one for each key."""
-        of_group = args[0].upper() == b"XREADGROUP"
+        of_group: cython.bint = upper(args[0]) == b"XREADGROUP"
         self._read(args, of_group, level)
-        self._check(of_group)
-
-    def _check(self, of_group: bool) -> None:
-        """Raise RequestError if STREAMS or GROUP is missing."""
         if not self.keys:
             raise RequestError(SYNTAX_ERROR)
         if of_group and self.group is None:
             raise RequestError("Missing GROUP option for XREADGROUP")
 
-    def _read(self, args: Args, of_group: bool, level: int) -> None:
-        at, last = 1, len(args) - 1
+    def _read(self, args: Args, of_group: cython.bint, level: cython.int) -> None:
+        at: cython.Py_ssize_t = 1
+        last: cython.Py_ssize_t = len(args) - 1
         while at <= last:
-            word = args[at].upper()
+            word: bytes = upper(args[at])
             if word == b"STREAMS" and at < last:
                 self._read_streams(args, at + 1, of_group)
                 break
             if word == b"COUNT" and at < last:
                 at += 1
                 self.count = max(0, integer(args[at])) or ALL
-            elif word == BLOCK and at < last:
+            elif word == b"BLOCK" and at < last:
                 at += 1
                 self.block_ms = _block_ms_of(args[at])
             elif word == b"GROUP" and at + 1 < last:
@@ -100,8 +99,8 @@ class Reading:
                 raise RequestError(SYNTAX_ERROR)
             at += 1
 
-    def _read_streams(self, args: Args, first: int, of_group: bool) -> None:
-        count = len(args) - first
+    def _read_streams(self, args: Args, first: cython.Py_ssize_t, of_group: cython.bint) -> None:
+        count: cython.Py_ssize_t = len(args) - first
         if count % 2:
             name, mark = ("xreadgroup", ">") if of_group else ("xread", "$")
             raise RequestError(
@@ -111,21 +110,15 @@ class Reading:
         self.keys = args[first : self.ids_at]
 
 
-def reading_of(args: Args, level: int) -> Reading:
-    """Parse a command. Consumers send the same one again and again, so short ones are cached."""
-    return _remembered(tuple(args), level) if sum(map(len, args)) <= REMEMBERED_BYTES_MAX else Reading(args, level)
-
-
-_remembered: Final = lru_cache(1024)(Reading)
-
-
-def _check_option(word: bytes, of_group: bool) -> None:
+@cython.cfunc
+def _check_option(word: bytes, of_group: cython.bint) -> None:
     if not of_group:
         option = word.decode()
         raise RequestError(f"The {option} option is only supported by XREADGROUP. You called XREAD instead.")
 
 
-def _block_ms_of(text: bytes) -> int:
+@cython.cfunc
+def _block_ms_of(text: Word) -> int:
     milliseconds = integer(text, "timeout is not an integer or out of range")
     if milliseconds < 0:
         raise RequestError("timeout is negative")
@@ -134,7 +127,8 @@ def _block_ms_of(text: bytes) -> int:
     return milliseconds
 
 
-def _claim_ms_of(text: bytes) -> int:
+@cython.cfunc
+def _claim_ms_of(text: Word) -> int:
     milliseconds = integer(text, "min-idle-time is not an integer or out of range")
     if milliseconds < 0:
         raise RequestError("min-idle-time must be a positive integer")
@@ -156,9 +150,6 @@ def block_ms_of(args: Args) -> int:
 
 def waits(args: Args) -> bool:
     """Return whether an XREAD or XREADGROUP has BLOCK and valid arguments."""
-    # Most calls have no BLOCK, and need not be parsed here.
-    if BLOCK not in [word.upper() for word in args if len(word) == len(BLOCK)]:
-        return False
     try:
         return Reading(args).block_ms is not None
     except RequestError:
@@ -185,10 +176,12 @@ def _with_ids(ctx: Context, args: Args) -> Args:
 )  # fmt: skip
 def xread(ctx: Context, args: Args) -> Reply:
     """Returns new entries of streams, and can block until there are some."""
-    level = ctx.tables.level
-    reading = reading_of(args, level)
+    level = ctx.level
+    reading: Reading = Reading(args, level)
     with_new: list[tuple[bytes, Stream, int]] = []
-    for key, text in zip(reading.keys, args[reading.ids_at :], strict=True):
+    at: cython.Py_ssize_t
+    for at, key in enumerate(reading.keys):
+        text = args[reading.ids_at + at]
         stream = read(ctx, key, Stream)
         if text == b">":
             raise RequestError(NEW_IN_GROUP)
@@ -200,40 +193,33 @@ def xread(ctx: Context, args: Args) -> Reply:
             if stream is not None and (stream.entries.last or 0) > known:
                 with_new.append((key, stream, known))
     if len(with_new) > 1:
-        check_repeats(ctx, _read_again(with_new, reading.count))
+        check_repeats(ctx, read_again(with_new, reading.count))
     reply = MapReply()
     for key, stream, known in with_new:
         reply += (key, entries_after(ctx, stream, known, reading.count))
     return reply or NULL_ARRAY
 
 
-def _read_again(with_new: list[tuple[bytes, Stream, int]], count: int) -> Iterator[tuple[bytes, int]]:
-    named: set[bytes] = set()
-    for key, stream, known in with_new:
-        if key in named:
-            yield from ((body, 1) for body in bodies_after(stream, known, count))
-        named.add(key)
-
-
 def entries_after(ctx: Context, stream: Stream, known: int, count: int) -> list[Reply]:
     """Return up to ``count`` entries after an id, for a read-only command. Hot path."""
-    return in_pieces(partial(answered_after, stream.entries), known, count, ctx.expect)
+    return in_pieces(partial(answered_after, stream.entries), known, count, ctx)
 
 
 def in_pieces(
-    read: Callable[[int, int], list[Reply]], after_id: int, count: int, expect: Callable[[int], None] | None = None
+    read_after: Callable[[int, int], list[Reply]], after_id: int, count: int, ctx: Context | None = None
 ) -> list[Reply]:
-    """Return ``read(after_id, count)``, the entries after an id, reading them in pieces with pauses between.
+    """Return ``read_after(after_id, count)``, the entries after an id, reading them in pieces with pauses between.
 
-    Before each pause, ``expect`` is called with the number of entries so far.
+    With a ``ctx``, the number of entries so far is announced to it before each pause.
     """
-    entries = read(after_id, min(count, PIECE))
+    entries = read_after(after_id, min(count, PIECE))
     got = len(entries)
     while got == PIECE and len(entries) < count:
-        if expect is not None:
-            expect(len(entries))
+        if ctx is not None:
+            ctx.expect(len(entries))
         pause()
-        piece = read(id_of(cast("list[bytes]", entries[-1])[0]), min(count - len(entries), PIECE))
+        last: Any = entries[-1]
+        piece = read_after(id_of(last[0]), min(count - len(entries), PIECE))
         entries += piece
         got = len(piece)
     return entries

@@ -45,3 +45,12 @@ def bodies_after(stream: Stream, after_id: int, count: int) -> Iterator[bytes]:
         yield from (body for _id, body in piece)
         after_id, count = piece[-1][0], count - len(piece)
         pause()
+
+
+def read_again(with_new: list[tuple[bytes, Stream, int]], count: int) -> Iterator[tuple[bytes, int]]:
+    """Yield what XREAD answers again of these streams, each given with its key and the id to read after."""
+    named: set[bytes] = set()
+    for key, stream, known in with_new:
+        if key in named:
+            yield from ((body, 1) for body in bodies_after(stream, known, count))
+        named.add(key)

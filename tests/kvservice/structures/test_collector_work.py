@@ -7,7 +7,6 @@ from collections.abc import Callable
 
 import pytest
 
-from kvservice.commands.streams import reading
 from kvservice.keyspace.lazy_free import free_slice
 from kvservice.keyspace.paged_string import PAGED_FROM
 from kvservice.keyspace.value_types import VALUE_TYPES, type_of
@@ -19,7 +18,6 @@ from kvservice.state_machine.tables.registry import TABLE_FORMATS
 from kvservice.structures import node_compression
 from tests.harness.inprocess import InProcess
 
-CACHES = (reading._remembered, node_compression.decompressed)
 COUNT = 150
 LONG = "x" * 70
 GROUP = "XADD @ 1 f v; XADD @ 2 f v; XGROUP CREATE @ g 0; XREADGROUP GROUP g c STREAMS @ >"
@@ -101,9 +99,8 @@ def work_for(make: Callable[[int], InProcess]) -> int:
         kept = make(count)
         while free_slice(kept.databases, COUNT):
             pass
-        # Caches have a fixed size.
-        for cache in CACHES:
-            cache.cache_clear()
+        # The cache has a fixed size.
+        node_compression.decompressed.cache_clear()
         # That untracks the tuples of plain items. Only a full collection untracks a dict, after it has walked it.
         gc.collect(1)
         new = [each for each in gc.get_objects() if id(each) not in known and each is not known]

@@ -10,6 +10,7 @@ import pytest
 
 from kvservice.commands.generic.dump import payload_of
 from kvservice.rdb.streams import stream_of, stream_pieces
+from kvservice.structures import Stream
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import REDIS_8_8, VALKEY_9_1, Oracle
@@ -136,3 +137,41 @@ def check_dumps(ours: InProcess, redis: Oracle, valkey: Oracle) -> None:
     assert [group[b"pending"] for group in exported[b"groups"]] == [group[b"pending"] for group in expected[b"groups"]]
     for call in (b"XADD s IDMPAUTO p * f 1 g 2", b"XREADGROUP GROUP g eve CLAIM %b STREAMS s >" % DECADES_MS):
         assert answer(ours, call.split()) == answer(theirs, call.split()) == answer(redis, call.split())
+
+
+def usual_call(rng: Random, added: int) -> str:
+    """Return what a consumer may say next, or what changes the stream under it."""
+    entry = f"1-{rng.randint(0, added + 1)}"
+    options = rng.choice(["", "COUNT 1", "count 2 noack", "COUNT 0", "NOACK COUNT 130", "BLOCK 1 COUNT 40", "COUNT 01"])
+    name = rng.choice(["ann", "bob"])
+    rare = [
+        f"XDEL s {entry}", f"XGROUP SETID s g {entry}", f"XGROUP DELCONSUMER s g {name}", "COPY s t REPLACE",
+        f"XREADGROUP GROUP g {name} COUNT 3 STREAMS t >", f"XACK t g {entry}", "XACK s g 1-01 1 1-", "XACK s none 1-1",
+        f"XTRIM s MINID 1-{added // 4}", "XREADGROUP GROUP g ann COUNT STREAMS s >",
+        f"XREADGROUP GROUP g {name} COUNT 2 CLAIM {DECADES_MS.decode()} STREAMS t >",
+        "XACK none g 1-1", "XACK text g 1-1",
+        "XREADGROUP GROUP g ann STREAMS text >", f"XNACK s g FAIL IDS 1 {entry} FORCE",
+    ]  # fmt: skip
+    acked = " ".join(f"1-{number}" for number in range(max(1, added - rng.randint(1, 150)), added + 1))
+    usual = [f"XREADGROUP GROUP g {name} {options} STREAMS s >"] * 4 + [f"XACK s g {entry}", f"XACK s g {acked} 0-1"]
+    return rng.choice(rare if rng.random() < 0.2 else usual)
+
+
+@pytest.mark.parametrize("seed", range(sized(1, 3)))
+def test_consumers_of_a_long_stream_get_the_replies_of_redis_8(redis: Oracle, seed: int) -> None:
+    ours, rng, added = InProcess(), Random(seed), 0
+    ours.context.thresholds.stream_node_max_entries = 4
+    for server in (ours, redis):
+        server.send([b"XGROUP CREATE s g 0 MKSTREAM".split(), b"SET text 1".split()])
+    for step in range(500):
+        numbers = range(added + 1, added + 1 + rng.choice([0, 0, 0, 1, 3, 30]))
+        added += len(numbers)
+        for server in (ours, redis) if numbers else ():
+            server.send([f"XADD s 1-{number} n {number}".encode().split() for number in numbers])
+        call = usual_call(rng, added).encode().split()
+        assert answer(ours, call) == answer(redis, call), call
+        if step % 50 == 49:
+            assert answer(ours, FULL) == answer(redis, FULL)
+            stream, loaded = ours.databases[0].get(b"s"), Stream()
+            loaded.extend(stream.items())
+            assert (loaded.digest(), loaded.heap, len(loaded)) == (stream.digest(), stream.heap, len(stream))

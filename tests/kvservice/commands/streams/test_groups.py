@@ -6,10 +6,8 @@ from random import Random
 
 import pytest
 
-from kvservice.commands.streams import groups_compiled, pending, reading_groups
-from kvservice.errors import RedanError
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
-from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, MapReply, Reply
+from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.structures import Stream
 from kvservice.structures.id_map import FULL
 from tests.harness.inprocess import START_MS, InProcess
@@ -154,55 +152,3 @@ def test_consumer_can_reread_many_pending_entries_and_delconsumer_removes_them()
     assert ours.say("XPENDING s g") == [FULL + 91, b"1-1", b"1-500", [[b"bob", b"191"]]]
     assert ours.say("XACK s g 1-30 1-31 1-331 1-500 1-501") == 3
     assert ours.say("XPENDING before g - + 1000") == before, "a copy shares its blocks and stays as it was"
-
-
-def usual_call(rng: Random, added: int) -> str:
-    """Return what a consumer may say next, or what changes the stream under it."""
-    entry = f"1-{rng.randint(0, added + 1)}"
-    options = rng.choice(["", "COUNT 1", "count 2 noack", "COUNT 0", "NOACK COUNT 130", "BLOCK 5 COUNT 40", "COUNT 01"])
-    name = rng.choice(["ann", "bob"])
-    rare = [
-        f"XDEL s {entry}", f"XGROUP SETID s g {entry}", f"XGROUP DELCONSUMER s g {name}", "COPY s t REPLACE",
-        f"XREADGROUP GROUP g {name} COUNT 3 STREAMS t >", f"XACK t g {entry}", "XACK s g 1-01 1 1-", "XACK s none 1-1",
-        f"XTRIM s MINID 1-{added // 4}", "XREADGROUP GROUP g ann COUNT STREAMS s >",
-        f"XREADGROUP GROUP g {name} COUNT 2 CLAIM 9 STREAMS t >", "XACK none g 1-1", "XACK text g 1-1",
-        "XREADGROUP GROUP g ann STREAMS text >", f"XNACK s g FAIL IDS 1 {entry} FORCE",
-    ]  # fmt: skip
-    acked = " ".join(f"1-{number}" for number in range(max(1, added - rng.randint(1, 150)), added + 1))
-    usual = [f"XREADGROUP GROUP g {name} {options} STREAMS s >"] * 4 + [f"XACK s g {entry}", f"XACK s g {acked} 0-1"]
-    return rng.choice(rare if rng.random() < 0.2 else usual)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(sized(1, 3)))
-def test_xreadgroup_and_xack_in_c_extension_match_python_version(seed: int) -> None:
-    compiled = {b"XREADGROUP": groups_compiled.xreadgroup, b"XACK": groups_compiled.xack}
-    general = {b"XREADGROUP": reading_groups.xreadgroup, b"XACK": pending.xack}
-    sides = [(InProcess(), compiled), (InProcess(), general)]
-    rng, added = Random(seed), 0
-    for ours, _ in sides:
-        ours.say("XGROUP CREATE s g 0 MKSTREAM")
-        ours.say("SET text 1")
-    for _ in range(500):
-        numbers = range(added + 1, added + 1 + rng.choice([0, 0, 0, 1, 3, 30]))
-        added += len(numbers)
-        args = usual_call(rng, added).encode().split()
-        states = []
-        for ours, functions in sides:
-            for number in numbers:
-                ours.say(f"XADD s 1-{number} n {number}")
-            ours.pass_ms(1)
-            try:
-                reply = functions[args[0]](ours.context, args) if args[0] in functions else ours.run(*args)
-            except RedanError as error:
-                reply = str(error).encode()
-            db = ours.databases[0]
-            streams = [value for value in map(db.get, (b"s", b"t")) if isinstance(value, Stream)]
-            groups = [group for stream in streams for group in stream.groups.values()]
-            owners = [[*each.pending] for group in groups for each in group.consumers.values()]
-            accounts = [(stream.digest(), stream.cost, len(stream)) for stream in streams]
-            orders = [([*group.released], [*(group.by_time or ())]) for group in groups]
-            lookups = ours.context.hits, ours.context.misses
-            shown = reply.cause.args if isinstance(reply, ErrorReply) else reply
-            states.append((type(reply), shown, db.changes, db.bytes_used, accounts, owners, orders, lookups))
-        assert states[0] == states[1], args

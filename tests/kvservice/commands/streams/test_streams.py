@@ -121,7 +121,6 @@ def test_xrange_returns_entries_of_every_size_unchanged(ours: InProcess) -> None
     ids=["untrimmed", "approximate", "exact", "odd"],
 )
 def test_xadd_behaves_same_with_and_without_keyspace_event_listener(options: list[str], ours: InProcess) -> None:
-    """A listener for keyspace events disables the compiled fast path."""
     other = InProcess()
     other.context.on_event = lambda _kind, _name, _key: None
     rng = random.Random(1)

@@ -1,0 +1,32 @@
+"""A map from names to the groups of a stream or the consumers of a group, which copies share until they use them."""
+
+from collections.abc import Mapping
+from typing import Generic, Protocol, Self, TypeVar
+
+class _Copyable(Protocol):
+    def copy(self) -> Self: ...
+
+_Item = TypeVar("_Item", bound=_Copyable)
+
+class NameMap(Generic[_Item]):
+    """Items by name, in the order of their insertion."""
+
+    def __len__(self) -> int: ...
+    def __contains__(self, name: object) -> bool: ...
+    def __getitem__(self, name: bytes) -> _Item: ...
+    def __setitem__(self, name: bytes, item: _Item) -> None: ...
+    @property
+    def shared(self) -> Mapping[bytes, _Item]:
+        """All items, for a caller that changes none."""
+
+    def get(self, name: bytes) -> _Item | None:
+        """Return an item, or None."""
+
+    def values(self) -> list[_Item]:
+        """Return all items."""
+
+    def pop(self, name: bytes) -> _Item:
+        """Remove an item and return it."""
+
+    def copy(self) -> Self:
+        """Return an independent copy."""
