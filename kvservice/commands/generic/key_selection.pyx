@@ -9,25 +9,32 @@ cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_Next
 from cpython.object cimport PyObject
+from libc.string cimport memcmp
 
 from kvservice.keyspace.database_compiled cimport crc32_at, dict_size, list_item
 from kvservice.keyspace.expiry_times cimport ExpiryTimes
 from kvservice.protocol.glob_segments cimport Segments
 
 from kvservice.keyspace import large_slots, pausing
+from kvservice.keyspace.database import EMPTY_SLOT
 
 cdef extern from "Python.h":
     ctypedef struct PyDictObject:
         void* ma_keys
+    PyObject** items_of "PySequence_Fast_ITEMS"(object items) noexcept
     void prefetch "__builtin_prefetch"(const void* address) noexcept nogil
 
 cdef enum:
     QUEUED_MAX = 32  # keys that are fetched from memory at the same time
     SLOTS_AHEAD = 8
+    RUN = 16  # slots that are skipped together if all are empty, as nearly all of a small database are
 
 cdef long long POSITIONS = 1LL << 32
 cdef Py_ssize_t PIECE = pausing.PIECE
 cdef int LIST_BITS = large_slots.LIST_BITS
+cdef PyObject* EMPTY_RUN[RUN]
+for _at in range(RUN):
+    EMPTY_RUN[_at] = <PyObject*>EMPTY_SLOT
 
 cdef struct Queued:
     PyObject* key
@@ -89,6 +96,10 @@ cdef class Selection:
         cdef PyObject* values = <PyObject*>self._values
         cdef PyObject* keys
         while slot < end:
+            if not slot % RUN and slot + RUN <= end:
+                if not memcmp(items_of(self._values) + slot, EMPTY_RUN, sizeof(EMPTY_RUN)):
+                    slot += RUN
+                    continue
             if slot + 2 * SLOTS_AHEAD < end:
                 prefetch(list_item(values, slot + 2 * SLOTS_AHEAD))
                 keys = <PyObject*>(<PyDictObject*>list_item(values, slot + SLOTS_AHEAD)).ma_keys

@@ -15,11 +15,11 @@ from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import extending
 from kvservice.commands.base.lookup import Text, current_string, expect_bytes, raw_of, read_string, writable_bits
-from kvservice.commands.strings.bits_compiled import combine_into, count_ones
+from kvservice.commands.strings.bits_compiled import combine_into, count_ones, find_bit
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import STRING
 from kvservice.keyspace.paged_string import PAGED_FROM, PagedString
-from kvservice.keyspace.pausing import paced
+from kvservice.keyspace.pausing import paced, pause
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, SizeOf
 from kvservice.state_machine.behaviour_levels import BITOP_HAS_MORE_OPERATIONS
@@ -34,7 +34,6 @@ COMBINED_BYTES_MAX: Final = 1024 * 1024 * 1024
 BAD_BIT: Final = "bit is not an integer or out of range"
 PIECE_BYTES: Final = 64 * 1024
 """BITCOUNT, BITPOS and BITOP take this much at a time, which stays in the processor's cache."""
-ZEROS: Final = bytes(PIECE_BYTES)
 ONES: Final = b"\xff" * PIECE_BYTES
 _OF_READ: Final = "O(N) where N is the number of bytes looked at"
 
@@ -139,29 +138,15 @@ def bitcount(ctx: Context, args: Args) -> Reply:
     return ones
 
 
-def blot_out(piece: bytearray, index: int, mask: int, bit: int) -> None:
-    """Make the bits of ``mask`` in one byte the opposite of the ``bit`` that is searched."""
-    piece[index] = piece[index] & ~mask & 255 if bit else piece[index] | mask
-
-
 def first_bit(raw: Text, bit: int, start: int, stop: int) -> int:
     """Return the position of the first ``bit`` in the bits ``start`` to ``stop - 1``, or -1."""
-    boring = ZEROS if bit else ONES
-    first_byte, last_byte = start >> 3, (stop - 1) >> 3
-    for position in paced(range(first_byte, last_byte + 1, PIECE_BYTES)):
-        piece = raw[position : min(position + PIECE_BYTES, last_byte + 1)]
-        if piece == boring:
-            continue
-        searched = bytearray(piece)
-        if position == first_byte:
-            blot_out(searched, 0, (0xFF00 >> (start & 7)) & 255, bit)
-        if position + len(piece) > last_byte:
-            blot_out(searched, -1, (1 << (-stop & 7)) - 1, bit)
-        rest = searched.lstrip(boring[:1])
-        if rest:
-            byte = rest[0] if bit else 255 - rest[0]
-            return (position + len(piece) - len(rest)) * 8 + 8 - byte.bit_length()
-    return -1
+    while True:
+        end = min((start & ~7) + 8 * PIECE_BYTES, stop)
+        position = find_bit(raw, bit, start, end)
+        if position >= 0 or end == stop:
+            return position
+        start = end
+        pause()
 
 
 @command(

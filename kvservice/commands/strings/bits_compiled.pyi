@@ -1,4 +1,4 @@
-"""Loops over the bits of strings: BITCOUNT, BITOP, and the operations of BITFIELD."""
+"""Loops over the bits of strings: BITCOUNT, BITPOS, BITOP, and the operations of BITFIELD."""
 
 from collections.abc import Sequence
 from typing import final
@@ -8,6 +8,9 @@ from kvservice.protocol.reply import Reply
 
 def count_ones(source: Text, start: int, stop: int, /) -> int:
     """Return how many bits are set in a range of bytes."""
+
+def find_bit(source: Text, bit: int, start: int, stop: int, /) -> int:
+    """Return the position of the first ``bit`` in the bits ``start`` to ``stop - 1``, or -1."""
 
 def combine_into(result: bytearray, source: bytes | bytearray, operation: int, /) -> None:
     """Combine a string with what the result has: AND 0, OR 1, XOR 2. A shorter one is padded with zeros."""

@@ -1,5 +1,5 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False, binding=False
-"""Loops over the bits of strings: BITCOUNT, BITOP, and the operations of BITFIELD.
+"""Loops over the bits of strings: BITCOUNT, BITPOS, BITOP, and the operations of BITFIELD.
 
 bits.py and bitfield.py have the commands.
 """
@@ -71,6 +71,26 @@ def count_ones(source, Py_ssize_t start, Py_ssize_t stop, /):
         source, start, stop = source[start:stop], 0, stop - start
     stop = min(stop, len(source))
     return redan_ones(bytes_of(source) + start, stop - start) if 0 <= start < stop else 0
+
+
+def find_bit(source, bint bit, Py_ssize_t start, Py_ssize_t stop, /):
+    """Return the position of the first ``bit`` in the bits ``start`` to ``stop - 1``, or -1."""
+    cdef Py_ssize_t skipped = 0
+    if type(source) is PagedString:
+        source, skipped = source[start >> 3 : (stop + 7) >> 3], start & ~7
+    cdef const uint8_t* text = bytes_of(source)
+    cdef Py_ssize_t at = max(start - skipped, 0), end = min(stop - skipped, 8 * len(source))
+    cdef uint64_t word, boring = 0 if bit else <uint64_t>-1
+    while at < end:
+        while not at & 7 and at + 64 < end:
+            memcpy(&word, text + (at >> 3), 8)
+            if word != boring:
+                break
+            at += 64
+        if (text[at >> 3] >> (7 - (at & 7)) & 1) == bit:
+            return skipped + at
+        at += 1
+    return -1
 
 
 cdef inline void _combine(uint8_t* out, const uint8_t* text, Py_ssize_t size, int operation) noexcept nogil:

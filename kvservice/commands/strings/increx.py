@@ -7,8 +7,6 @@ Reference: the Redis command page of INCREX.
 
 from __future__ import annotations
 
-from fractions import Fraction
-from math import inf
 from typing import Final, NamedTuple
 
 from kvservice.commands.base import long_double
@@ -58,7 +56,7 @@ class _Integers:
         self._amount = _integer("Increment", options.get(b"BYINT", b"1"))
         self._lowest = _integer("LBOUND", options[b"LBOUND"]) if b"LBOUND" in options else INT64_MIN
         self._highest = _integer("UBOUND", options[b"UBOUND"]) if b"UBOUND" in options else INT64_MAX
-        _check_bounds(self._lowest, self._highest)
+        _check_bounds(self._lowest > self._highest)
 
     def add_to(self, text: bytes, *, saturates: bool) -> _Outcome:
         current = integer(text)
@@ -70,29 +68,31 @@ class _Integers:
         return _Outcome([total, total - current], total)
 
 
-class _Float(NamedTuple):
+class _Float:
     """A long double, or an infinity."""
 
-    exact: Fraction | float
-    """For comparisons."""
-    finite: LongDouble | None
+    __slots__ = ("finite", "infinite_sign")
 
-    @classmethod
-    def of(cls, finite: LongDouble | None, is_negative: bool = False) -> _Float:
-        if finite is None:
-            return cls(-inf if is_negative else inf, None)
-        return cls(finite.mantissa * Fraction(2) ** finite.exponent, finite)
+    def __init__(self, finite: LongDouble | None, is_negative: bool = False) -> None:
+        self.finite = finite
+        self.infinite_sign = 0 if finite is not None else -1 if is_negative else 1
 
     @classmethod
     def parse(cls, text: bytes, refusal: str) -> _Float:
         try:
-            return cls.of(long_double.parse(text), text.startswith(b"-"))
+            return cls(long_double.parse(text), text.startswith(b"-"))
         except ValueError:
             raise RequestError(refusal) from None
 
+    def __gt__(self, other: _Float) -> bool:
+        if self.finite is None or other.finite is None:
+            return self.infinite_sign > other.infinite_sign
+        # Rounding keeps the sign of a difference. One that is too large has the sign of the first number.
+        return (long_double.add(self.finite, long_double.negated(other.finite)) or self.finite).mantissa > 0
 
-_LOWEST: Final = _Float.of(long_double.negated(long_double.LARGEST))
-_HIGHEST: Final = _Float.of(long_double.LARGEST)
+
+_LOWEST: Final = _Float(long_double.negated(long_double.LARGEST))
+_HIGHEST: Final = _Float(long_double.LARGEST)
 
 
 class _Floats:
@@ -105,17 +105,17 @@ class _Floats:
         lowest, highest = options.get(b"LBOUND"), options.get(b"UBOUND")
         self._lowest = _LOWEST if lowest is None else _Float.parse(lowest, "LBOUND is not a valid float")
         self._highest = _HIGHEST if highest is None else _Float.parse(highest, "UBOUND is not a valid float")
-        _check_bounds(self._lowest.exact, self._highest.exact)
+        _check_bounds(self._lowest > self._highest)
 
     def add_to(self, text: bytes, *, saturates: bool) -> _Outcome:
         current = _Float.parse(text, NOT_A_FLOAT).finite
         if current is None:
             raise RequestError("value cannot be Infinity")
-        total = _Float.of(long_double.add(current, self._amount), self._amount.mantissa < 0)
-        if total.finite is None or not self._lowest.exact <= total.exact <= self._highest.exact:
+        total = _Float(long_double.add(current, self._amount), self._amount.mantissa < 0)
+        if total.finite is None or self._lowest > total or total > self._highest:
             if not saturates:
                 return _Outcome([_printed(current), _printed(long_double.ZERO)], None)
-            total = self._highest if total.exact >= self._highest.exact else self._lowest
+            total = self._lowest if self._highest > total else self._highest
         applied = None if total.finite is None else long_double.add(total.finite, long_double.negated(current))
         if total.finite is None or applied is None:
             raise RequestError("applied increment would be Infinity")
@@ -134,8 +134,8 @@ def _float_amount(text: bytes) -> LongDouble:
     return amount
 
 
-def _check_bounds(lowest: Fraction | float, highest: Fraction | float) -> None:
-    if lowest > highest:
+def _check_bounds(are_reversed: bool) -> None:
+    if are_reversed:
         raise RequestError("LBOUND can't be greater than UBOUND")
 
 
@@ -163,8 +163,8 @@ def _options_of(args: Args) -> Options:
 
 def _expiry_time(ctx: Context, options: Options) -> int | None:
     """Return the expiry time that the options ask for, or None. Raise RequestError."""
-    for word in UNIT_MS:
-        if word in options:
+    for word in options:
+        if word in UNIT_MS:
             return expiry_of_option(ctx, word, options[word], "increx")
     if b"ENX" in options:
         raise RequestError("ENX flag requires an expiration")
