@@ -15,6 +15,7 @@ import platform
 import resource
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
 from itertools import chain
 from typing import Final, NamedTuple
@@ -58,7 +59,8 @@ class LabeledFigure(NamedTuple):
     """Replaces ``read`` for /metrics, if clients can choose the labels."""
 
 
-class Constant(NamedTuple):
+@dataclass(frozen=True)
+class Constant:
     """The ``read`` of a value that never changes, which INFO prints only once."""
 
     value: Value

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import resource
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
@@ -223,7 +223,7 @@ class Reading:
         }
 
     @_Once
-    def _members(self) -> list[MemberView]:
+    def _members(self) -> Sequence[MemberView]:
         return self.node.group.members()
 
     def members(self, *, is_voter: bool) -> str:
