@@ -682,6 +682,15 @@ local function load_strictly(number)
   return ok, result
 end
 
+-- The next call of a function. xpcall passes no arguments, and a closure for each call would keep the collector busy.
+local next_callback, next_keys, next_arguments
+
+local function call_next()
+  local callback, keys, arguments = next_callback, next_keys, next_arguments
+  next_callback, next_keys, next_arguments = nil, nil, nil
+  return (callback(keys, arguments))
+end
+
 local function run_function(number, name, seed, keys, arguments)
   begin(seed)
   local functions = started[number]
@@ -696,7 +705,8 @@ local function run_function(number, name, seed, keys, arguments)
   if not callback then
     return false, {'ERR Function not found'}
   end
-  return finish(xpcall(function() return (callback(keys, arguments)) end, on_error))
+  next_callback, next_keys, next_arguments = callback, keys, arguments
+  return finish(xpcall(call_next, on_error))
 end
 
 -- Whether two values have the same contents. `twins` has the pairs of tables and functions that were met before.
@@ -752,6 +762,7 @@ local function keep_only(_, _, _, numbers)
   end
   compiled_sources, started, registered = kept_sources, kept_functions, nil
   script_globals.KEYS, script_globals.ARGV = nil, nil
+  next_callback, next_keys, next_arguments = nil, nil, nil
   function_globals.redis, function_globals.server = redis_of_functions, redis_of_functions
   -- Each collection only halves Lua's buffer for concatenations.
   repeat

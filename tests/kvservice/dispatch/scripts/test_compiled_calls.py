@@ -130,9 +130,9 @@ class Node:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(6))
 def test_redis_call_from_lua_has_same_effect_with_and_without_shortcut_and_in_replay(seed, monkeypatch):
-    """Seed 1 has indexes of large slots, seed 2 the sorted index, seed 3 keyspace events, and seed 4 restrictions."""
+    """Seed 1 has indexes of large slots, 2 the sorted index, 3 keyspace events, 4 restrictions, and 5 a snapshot."""
     rng, nodes = Random(seed), [Node(has_shortcut=True), Node(has_shortcut=False)]
     names = rng.sample(EVERY_COMMAND, 40)
     if seed == 1:
@@ -144,6 +144,8 @@ def test_redis_call_from_lua_has_same_effect_with_and_without_shortcut_and_in_re
             each.apply(START_MS, [[b"REDAN.SETTINGS", b"notify-keyspace-events", events]])
         if seed == 2:
             node.machine.databases[0].in_order(10**6)
+        if seed == 5:
+            node.machine.begin_walk()
 
     def some_call():
         if (kind := rng.random()) < 0.7:
