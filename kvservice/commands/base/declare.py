@@ -18,7 +18,6 @@ Reference: Redis "Command key specifications", "Command tips" and ACL categories
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 from functools import partial
 from itertools import takewhile
 from typing import Any, Final, Required, TypedDict, TypeVar, Unpack
@@ -227,10 +226,6 @@ class CommandGroup:
         """Declare internal commands whose specs the decorated function computes from the command table."""
         self.internal_makers.append(make)
         return make
-
-    def use_compiled(self, name: str, run: Function) -> None:
-        """Put a compiled function in front of a declared command. It calls the declared one for the other cases."""
-        self.specs[name] = replace(self.specs[name], run=run)
 
     def _fields(self, name: str, options: Any) -> dict[str, Any]:
         fields: dict[str, Any] = {**self._defaults, **options}

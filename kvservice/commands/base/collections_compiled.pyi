@@ -1,1 +1,0 @@
-"""Looks up a collection for the commands that are written in Cython. Python uses none of it."""
