@@ -30,7 +30,7 @@ class ValueType(NamedTuple):
     copied: Callable[[Any], Any]
     """Returns an independent copy; the value itself if it cannot change."""
     frozen: Callable[[Any], Any]
-    """Serializes the value into lists, dicts, ints, floats and bytes that share nothing mutable with it."""
+    """Serializes the value into lists, tuples, dicts, ints, floats and bytes that share nothing mutable with it."""
     thawed: Callable[[Any], Any]
     """Rebuilds a value from the result of ``frozen``."""
 
@@ -67,8 +67,7 @@ def _text_encoding(value: bytes) -> bytes:
 
 
 def _frozen(value: Collection) -> list[Any]:
-    items: list[Any] = value.items()
-    return [value.encoding, [list(item) if type(item) is tuple else item for item in items]]
+    return [value.encoding, value.items()]
 
 
 def content_of(value: Value) -> Value | tuple[int, int, int]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, aclosing, suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -35,6 +35,7 @@ from kvservice.rdb.versions import REDIS_7_4, REDIS_8_8, VALKEY_9
 from kvservice.state_machine.shard_plan import HOME
 from persistence.snapshot_copy import SnapshotParser
 
+WRITE_BYTES: Final = 1024 * 1024
 LOADED_BY: Final = {
     REDIS_7_4: "hash fields expire, so only Redis 7.4 and later load it; for Valkey, use --for valkey or --aof",
     REDIS_8_8: "its streams need Redis 8.8 or later",
@@ -152,7 +153,8 @@ async def _convert(
                     advance = stack.enter_context(display.bar("exporting", item.size_bytes))
                 else:
                     try:
-                        for content in converted(parser.feed(item), writer):
+                        # Each write is a change of thread, and a chunk may have only a few keys.
+                        for content in _joined(converted(parser.feed(item), writer)):
                             await write(content)
                     except ValueError as error:
                         raise MigrationError(f"{source.endpoint}: its snapshot cannot be read: {error}") from None
@@ -160,3 +162,13 @@ async def _convert(
     if not parser.is_finished:
         raise MigrationError(f"{source.endpoint}: its snapshot is incomplete")
     return writer
+
+
+def _joined(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    joined = bytearray()
+    for piece in pieces:
+        joined += piece
+        if len(joined) >= WRITE_BYTES:
+            yield bytes(joined)
+            joined.clear()
+    yield bytes(joined)

@@ -30,7 +30,7 @@ from kvservice.keyspace.values import STRING_TYPES, text_of
 from kvservice.migration.rdb_reader import Refusal
 from kvservice.protocol.encoding import encode_command
 from kvservice.rdb import file as rdb
-from kvservice.rdb.collections import body_pieces
+from kvservice.rdb.collections import body_pieces, packed_body
 from kvservice.rdb.documents import document_pieces
 from kvservice.rdb.expiring_hashes import PIECE, valkey_pieces
 from kvservice.rdb.streams import needs_redis_8, stream_pieces
@@ -159,6 +159,9 @@ class RdbWriter:
         if type(value) in STRING_TYPES:
             self._write(b"%b%c%b" % (head, STRING, encoded_strings([key, text_of(value)])))
             return
+        if (body := packed_body(value)) is not None:
+            self._write(b"%b%c%b%b" % (head, body[0], encoded_strings([key]), body[1:]))
+            return
         pieces = filter(None, self._pieces(database, key, value))
         first = next(pieces)
         self.version = max(self.version, version_for(first[0]))
@@ -202,6 +205,7 @@ class RdbWriter:
 
 def converted(chunks: Iterable[tuple[ChunkHeader, bytes]], writer: RdbWriter) -> Iterator[bytes]:
     """Yield the bytes of the file for the next chunks of a snapshot, as its file stores them."""
+    decompress = zstandard.ZstdDecompressor().decompress
     for header, stored in chunks:
         if header.kind != KIND_FOOTER:
-            yield writer.convert(zstandard.decompress(stored) if header.kind == KIND_ZSTD else stored)
+            yield writer.convert(decompress(stored) if header.kind == KIND_ZSTD else stored)

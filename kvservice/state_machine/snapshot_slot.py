@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from kvservice.keyspace.expiry_times import ExpiryTimes
 from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
-from kvservice.keyspace.value_types import STRING_PIECE_CODE, type_of
+from kvservice.keyspace.value_types import STRING_PIECE_CODE, VALUE_TYPES, type_of
 from kvservice.keyspace.values import Value, cost_of
 from kvservice.state_machine.behaviour_levels import LONG_STRINGS_ARE_PAGED
 from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
@@ -71,7 +71,7 @@ class SnapshotSlot:
         if not self._is_plain:
             for key, value in values.items():
                 if type(value) not in PLAIN:
-                    self._copies[key] = type_of(value).copied(value)
+                    self._copies[key] = VALUE_TYPES[type(value)].copied(value)
                     self.values[key] = None
             untracked(self._copies)
         self._items: Iterator[tuple[bytes, Any]] = iter(self.values.items())
@@ -91,26 +91,27 @@ class SnapshotSlot:
         """Return some more keys, or a piece of a large collection, which comes alone; None at the end."""
         if self._open is not None:
             return self._next_piece(*self._open, elements_max)
-        part = Part({}, [], False, 0)
+        values: Plain = {}
+        others: list[Other] = []
         size = elements = 0
         for key, value in self._items:
             if value is not None:
                 size += getsizeof(value)
             else:
                 copy = self._copies.pop(key)
-                if cost_of(copy) > LARGE_BYTES and has_pieces(copy, self._level):
+                cost, kind = cost_of(copy), VALUE_TYPES[type(copy)]
+                if cost > LARGE_BYTES and has_pieces(copy, self._level):
                     self._open = key, PieceReader(cast("InPieces", copy))
-                    return part._replace(elements=elements) if part.values else self.next_part(elements_max)
+                    return Part(values, others, False, elements) if values else self.next_part(elements_max)
                 if type(copy) in COLLECTIONS:
                     elements += len(copy)  # type: ignore[arg-type]
-                size += cost_of(copy)
-                kind = type_of(copy)
-                part.others.append((key, kind.code, kind.frozen(copy)))
-            part.values[key] = value
+                size += cost
+                others.append((key, kind.code, kind.frozen(copy)))
+            values[key] = value
             elements += 1
             if size >= CHUNK_BYTES or elements >= elements_max:
                 break
-        return part._replace(elements=elements) if part.values else None
+        return Part(values, others, False, elements) if values else None
 
     def _next_piece(self, key: bytes, reader: PieceReader, elements_max: int) -> Part:
         first = reader.position
