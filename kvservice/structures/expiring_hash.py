@@ -15,10 +15,8 @@ from binascii import crc32
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-import msgspec
-
 from kvservice.structures.id_map import ALL
-from kvservice.structures.packed import Hash, SortedSet
+from kvservice.structures.packed import Hash, SortedSet, remove_member, value_of
 from kvservice.structures.sharing import is_last_shared
 
 DEADLINE_MAX_MS: Final = (1 << 46) - 1
@@ -37,11 +35,13 @@ def _weights(deadlines: Iterable[tuple[bytes, float]]) -> int:
     return sum([_weight(field, int(score)) for field, score in deadlines])
 
 
-class _Summed(msgspec.Struct, gc=False, eq=False):
+class _Summed:
     """Many deadlines, with the sum of their weights."""
 
-    deadlines: SortedSet
-    weights: int
+    __slots__ = ("deadlines", "weights")
+
+    def __init__(self, deadlines: SortedSet, weights: int) -> None:
+        self.deadlines, self.weights = deadlines, weights
 
 
 def _deadlines_of(value: ExpiringHash) -> SortedSet:
@@ -49,13 +49,17 @@ def _deadlines_of(value: ExpiringHash) -> SortedSet:
     return stored if isinstance(stored, SortedSet) else stored.deadlines
 
 
-# There may be millions of these. With two attributes and no header for the garbage collector, each takes 32 bytes.
-class ExpiringHash(msgspec.Struct, gc=False, eq=False):
+# There may be millions of these. With two attributes, no C method and no header for the garbage collector, each takes
+# 32 bytes.
+class ExpiringHash:
     """Fields with a value, and some with a deadline in ms since the epoch."""
 
-    fields: Hash = msgspec.field(default_factory=Hash)
-    """Others may add fields and change values here, but not remove any."""
-    _deadlines: SortedSet | _Summed = msgspec.field(default_factory=SortedSet)
+    __slots__ = ("_deadlines", "fields")
+
+    def __init__(self, fields: Hash | None = None, deadlines: SortedSet | _Summed | None = None) -> None:
+        self.fields = Hash() if fields is None else fields
+        """Others may add fields and change values here, but not remove any."""
+        self._deadlines = SortedSet() if deadlines is None else deadlines
 
     def __len__(self) -> int:
         return len(self.fields)
@@ -89,7 +93,7 @@ class ExpiringHash(msgspec.Struct, gc=False, eq=False):
 
     def deadline_of(self, field: bytes) -> int | None:
         """Return a field's deadline, or None."""
-        score = _deadlines_of(self).get(field)
+        score = value_of(_deadlines_of(self), field)
         return None if score is None else int(score)
 
     def set_deadline(self, field: bytes, deadline_ms: int) -> None:
@@ -106,7 +110,7 @@ class ExpiringHash(msgspec.Struct, gc=False, eq=False):
         """Remove a field's deadline; return whether it had one."""
         if not isinstance(self._deadlines, SortedSet) and (old_ms := self.deadline_of(field)) is not None:
             self._deadlines.weights -= _weight(field, old_ms)
-        return _deadlines_of(self).remove(field)
+        return remove_member(_deadlines_of(self), field)
 
     def count_due(self, until_ms: int) -> int:
         """Return how many fields have a deadline at or before ``until_ms``."""
@@ -126,16 +130,15 @@ class ExpiringHash(msgspec.Struct, gc=False, eq=False):
 
     # -- the writes of a plain hash -----------------------------------------------------------------------------------
 
-    def put_all(self, args: Sequence[bytes], first: int) -> int:
-        """Set the alternating fields and values in ``args[first:]``, without deadlines; return how many are new."""
-        for field in args[first::2]:
-            self.persist(field)
-        return self.fields.put_all(args, first)
+    def put(self, field: bytes, value: bytes) -> bool:
+        """Set a field's value, without a deadline; return whether the field is new."""
+        self.persist(field)
+        return self.fields.put(field, value)
 
     def remove(self, field: bytes) -> bool:
         """Remove a field; return whether it was stored."""
         self.persist(field)
-        return self.fields.remove(field)
+        return remove_member(self.fields, field)
 
     def remove_all(self, args: Sequence[bytes], first: int) -> int:
         """Remove the fields in ``args[first:]``; return how many were stored."""

@@ -1,7 +1,7 @@
 """Hashes, lists, sets and sorted sets in packed copy-on-write blocks. The package describes their order."""
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Generic, Self, TypeVar, type_check_only
+from typing import Any, Generic, Self, TypeVar, overload, type_check_only
 
 _Item = TypeVar("_Item")
 _Part = TypeVar("_Part", bound=bytes)
@@ -167,7 +167,33 @@ class Resp:
     def parts(self, kind: type[_Part], size: int) -> list[_Part]:
         """Return the text in parts of up to ``size`` bytes."""
 
-def update_score(members: SortedSet, key: bytes, score: float) -> bool:
+# Compiled commands call these functions without the cost of a Python call, which a method has.
+
+@overload
+def value_of(t: Hash, key: bytes) -> bytes | None: ...
+@overload
+def value_of(t: Set, key: bytes) -> bool: ...
+@overload
+def value_of(t: Scores, key: bytes) -> float | None: ...
+def put(t: Hash | Set, key: bytes, value: bytes) -> bool:
+    """Set the value of a hash's field, or add a member to a set; return whether it is new."""
+
+def remove_member(t: Table[Any], key: bytes) -> bool:
+    """Do what ``Table.remove`` does."""
+
+def count_below(t: SortedSet, score: float, key: bytes, equal: bool) -> int:
+    """Do what ``SortedSet.below`` does."""
+
+def push_text(t: List, text: bytes, left: bool) -> None:
+    """Push an element onto the head or the tail."""
+
+def pop_text(t: List, left: bool) -> bytes:
+    """Remove and return the element at the head or the tail. Raise IndexError."""
+
+def listpack_bytes(t: List) -> int:
+    """Do what ``List.listpack_bytes`` does."""
+
+def update_score(t: SortedSet, key: bytes, score: float) -> bool:
     """Set a member's score; return whether the member is new or had another score."""
 
 def fill(

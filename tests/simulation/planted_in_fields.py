@@ -12,7 +12,7 @@ from tests.simulation.planted_between_paths import edited
 @contextmanager
 def keeps_the_deadline_of_an_overwritten_field() -> Iterator[None]:
     """HSET leaves the deadline in place. All nodes agree, so only the model can notice."""
-    with edited(ExpiringHash, "put_all", "self.persist(field)", "pass"):
+    with edited(ExpiringHash, "put", "self.persist(field)", "pass"):
         yield
 
 
