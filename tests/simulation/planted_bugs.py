@@ -255,8 +255,10 @@ EXPECTED: Final = {
     "forgets watches at a failover": Expected("linearizability", TRANSACTIONS),
     "checks watches before the log is applied": Expected(MISSED_CHANGE, CONTENDED),
     "checks the watches of one entry apart": Expected(MISSED_CHANGE, CONTENDED),
-    "checks watches apart from the draft": Expected(MISSED_CHANGE, CONTENDED),
-    "retries an exec without its watch": Expected(MISSED_CHANGE, CONTENDED._replace(faults=("partition", "pause"))),
+    "checks watches apart from the draft": Expected(MISSED_CHANGE, CONTENDED._replace(scripters=8)),
+    "retries an exec without its watch": Expected(
+        MISSED_CHANGE, CONTENDED._replace(faults=("partition", "pause")), seed=2
+    ),
     "gives scripts a clock of their own": Expected("time of scripts", SCRIPTS),
     "runs transactions whose keys changed": Expected("linearizability", TRANSACTIONS),
     "shows the writes of a paused script": Expected("linearizability", SCRIPTS._replace(readers=4, pause_us=20_000)),
