@@ -51,8 +51,10 @@ def boot_clock_ms() -> int:
 
 def _tune(sock: socket.socket, level: int, option: int, value: int) -> None:
     """Set an option without which a socket still works. If the system refuses, its default applies."""
-    with suppress(OSError):
+    try:  # noqa: SIM105 - this runs five times for each connection, and ``suppress`` takes longer than the call
         sock.setsockopt(level, option, value)
+    except OSError:
+        pass
 
 
 def set_no_delay(sock: socket.socket) -> None:

@@ -173,7 +173,6 @@ class ReplicaParts:
             timers,
             runner,
             router,
-            self.dispatcher,
             read_modes,
             self.shortcuts,
             self.room,

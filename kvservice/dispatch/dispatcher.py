@@ -93,7 +93,7 @@ class Dispatcher:
             router.enqueue_watched(call, payload)
         elif self._read_modes.skips_round_on_leader(session) or (spec.inside is None and router.has_applied_commits):
             # WATCH tells the client nothing, so it needs no proof of leadership: only the leader can commit its EXEC.
-            self._immediate_reads.run(call)
+            self._immediate_reads.run_short(call)
         else:
             router.read(call)
         self.on_watch_used(session, spec, call.commands[-1][1])

@@ -271,13 +271,13 @@ class Connection(BufferedSession, asyncio.Protocol):
         if parsed.commands:
             self.last_name = parsed.commands[-1][0]
             self._connections.submit(self, parsed.commands, parsed.raw)
-        # Skip the accounting in the common case: a few complete commands, nothing buffered before and no open MULTI.
+        # Skip the accounting in the common case: a few complete commands, nothing buffered before, and no long MULTI.
         if (
             size_bytes > SHORT_REQUEST_BYTES
             or self._buffered_bytes
             or self._incomplete_bytes
             or not parsed.commands
-            or self.transaction is not None
+            or (self.transaction is not None and self.transaction.bytes > SHORT_REQUEST_BYTES)
         ):
             self._count_input(parsed, size_bytes)
         if parsed.error is not None:

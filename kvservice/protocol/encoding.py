@@ -106,6 +106,9 @@ def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null
         elif type(reply) is list:
             append(b"*%d\r\n" % len(reply))
             _encode_into(reply, out, protocol, null)
+        elif type(reply) is dict:
+            append(b"%%%d\r\n" % len(reply) if protocol == 3 else b"*%d\r\n" % (2 * len(reply)))
+            _encode_into([*chain.from_iterable(reply.items())], out, protocol, null)
         elif type(reply) is float:
             text = format_double(reply)
             append(b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))

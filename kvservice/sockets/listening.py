@@ -65,6 +65,7 @@ def accept_clients(
     """Call ``serve`` with each new connection and its address. To stop, remove the listener's reader and close it."""
     loop = asyncio.get_running_loop()
     limit = AcceptLimit(listener)
+    is_tcp = listener.family != socket.AF_UNIX
 
     def accept_pending() -> None:
         for _ in range(limit.begin_turn()):
@@ -79,7 +80,7 @@ def accept_clients(
                 loop.call_later(ACCEPT_AGAIN_SECONDS, accept_clients, listener, serve, warn)
                 return
             connected.setblocking(False)
-            if connected.family != socket.AF_UNIX:
+            if is_tcp:
                 set_no_delay(connected)
             try:
                 serve(connected, address)

@@ -33,7 +33,6 @@ from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import Transactions
 from kvservice.dispatch.clients.subscriber_counts import reply_of_follower
 from kvservice.dispatch.clients.watch import ClientWatches
-from kvservice.dispatch.dispatcher import Dispatcher
 from kvservice.dispatch.execution.divergence import Divergence
 from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.internal_client import InternalSession
@@ -77,7 +76,6 @@ class Admitter:
         timers: Timers,
         runner: Runner,
         router: Router,
-        dispatcher: Dispatcher,
         read_modes: ReadModes,
         shortcuts: Shortcuts,
         room: Room,
@@ -99,7 +97,7 @@ class Admitter:
         self._room = room
         self._reserved_memory = reserved_memory
         self._divergence = divergence
-        self._watches = watches
+        self.watches = watches
         self._has_other_shards = has_other_shards
         self._status = status
         self.shortcuts = shortcuts
@@ -108,12 +106,9 @@ class Admitter:
             machine,
             this_node.stats,
             this_node.permissions,
-            router,
-            dispatcher,
             watches,
             monitors,
             self.refusal_of,
-            shortcuts,
         )
         self.refusal_of_redirected: Callable[[CommandSpec, Args], RedanError | None] = unconnected()
         """Returns Moved for a command of the cluster port whose slot is on another shard."""
@@ -276,7 +271,7 @@ class Admitter:
         if spec.inside is not None and spec.group == "transactions":
             error = TransactionAborted.because_of(error)
             if type(args) is Whole:
-                self._watches.forget(args.watch)
+                self.watches.forget(args.watch)
         self._stats.rejected(spec, error)
         return ANSWERED, answered_instead(args, ErrorReply(error))
 

@@ -1,7 +1,7 @@
 """Tells every shortcut which commands may skip ``Admitter.admit``, because that is certain to pass them unchanged.
 
 The shortcuts are the compiled RESP front (gateway/gate), the runs of plain commands in dispatch/connections, through
-which gRPC's batches go too, whole transactions (dispatch/clients/multi), and the batches of followers.
+which gRPC's batches go too, transactions (dispatch/clients/plain_transactions), and the batches of followers.
 
 Guarantees: a shortcut never refuses or holds a command. Where the answer is no, or unknown, the command takes the
 general path, so that errors and their order come from one place.
@@ -117,16 +117,30 @@ class Shortcuts:
             # The general path meets the same bug, reports it, and answers the commands.
             return False
 
+    def has_room_for(self, specs: Sequence[CommandSpec], commands: Sequence[Args]) -> bool:
+        """Return whether some plain commands are not refused for lack of room when they are queued. Hot path."""
+        if not self._status.is_room_limited:
+            return True
+        growing = [args for spec, args in zip(specs, commands, strict=True) if spec.deny_oom]
+        try:
+            return not growing or self._room.refusal(growing) is None
+        except Exception:
+            # As in ``reserve_for``.
+            return False
+
     # -- parsed commands ----------------------------------------------------------------------------------------------
 
     def admitted(self, session: Session, commands: Sequence[Args], start: int = 0) -> list[CommandSpec]:
         """Return the specs of the commands from ``start`` on, as far as they are plain and allowed. Hot path.
 
-        A write with a request id counts as the command inside. Writes that add data still need ``reserve``.
+        A write with a request id counts as the command inside. Writes that add data still need ``reserve``, and
+        the reads of a tracking client have to be recorded.
         """
+        is_open = session.may_skip_admission and not session.deferred and self.are_open()
+        return self._admitted(session, commands, start) if is_open else []
+
+    def _admitted(self, session: Session, commands: Sequence[Args], start: int) -> list[CommandSpec]:
         specs: list[CommandSpec] = []
-        if not session.may_skip_admission or session.deferred or not self.are_open():
-            return specs
         machine = self._machine
         if self._level != machine.level:
             self._set_level(machine.level)
@@ -162,15 +176,25 @@ class Shortcuts:
         is_wrapped = first[0] in self._with_request_id and len(first) > COMMAND_AT
         return not is_wrapped or len(set(map(_WRAPPED_NAME, commands))) == 1
 
-    def admitted_transaction(self, session: Session, inside: Sequence[Args]) -> list[CommandSpec] | None:
-        """Return the specs of the commands between MULTI and EXEC if all are plain and allowed, or None. Hot path."""
-        # Otherwise there are rules for MULTI and EXEC too, and for the slot of the whole.
-        if not session.takes_fast_path or self._machine.shards.owned is not None:
+    def admitted_in_transaction(self, session: Session, inside: Sequence[Args]) -> list[CommandSpec] | None:
+        """Return the specs of commands between MULTI and EXEC if all are plain and allowed, or None. Hot path."""
+        if not self._takes_transactions(session):
             return None
-        specs = self.admitted(session, inside)
-        if len(specs) < len(inside) or any(spec.take_apart for spec in specs):
+        specs = self._admitted(session, inside, 0)
+        if len(specs) < len(inside) or (session.is_trusted and any(spec.take_apart for spec in specs)):
             return None
         return specs if bytes_of(inside) <= CARRIED_BYTES_MAX else None
+
+    def admits_control(self, session: Session, spec: CommandSpec, args: Args) -> bool:
+        """Return whether a MULTI, EXEC, WATCH or UNWATCH with a valid number of arguments is allowed. Hot path."""
+        if not self._takes_transactions(session) or (len(args) > 1 and sum(map(len, args)) > self._short_bytes):
+            return False
+        return session.forbids is None or session.forbids(spec, args, is_noted=False) is None
+
+    def _takes_transactions(self, session: Session) -> bool:
+        # Otherwise there are rules for the slot of the whole, or for what a transaction reads.
+        has_rules = session.tracking is not None or session.is_on_replica or self._machine.shards.owned is not None
+        return session.has_ordinary_mode and not (has_rules or session.deferred) and self.are_open()
 
     def admits_scripts(self, session: Session, spec: CommandSpec, commands: Sequence[Args]) -> bool:
         """Return whether some commands are all calls of one script command, and are allowed. Hot path."""

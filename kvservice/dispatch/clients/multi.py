@@ -5,7 +5,8 @@ Commands after MULTI are queued in the session. EXEC turns them into one interna
 transaction (CONFIG, CLIENT, SELECT …) run on this node after the data commands, and all replies keep their positions.
 
 Guarantees: a command that cannot be queued is refused at once, and EXEC then runs nothing.
-Leaves to the caller: the checks that apply to every command (dispatch/admission/admitter).
+Leaves to the caller: the checks that apply to every command (dispatch/admission/admitter). Most transactions take
+the shortcut of dispatch/clients/plain_transactions.
 Reference: Redis ``multi.c``, and ``rejectCommand`` in ``server.c``.
 """
 
@@ -15,25 +16,21 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain
 from time import perf_counter_ns
-from typing import Final, cast
+from typing import Final
 
 from kvservice.commands.generic.keys import selected_database
-from kvservice.commands.internal.transactions import composed, encoded
+from kvservice.commands.internal.transactions import composed
 from kvservice.dispatch.admission.plain_port import refusal_in_transaction
 from kvservice.dispatch.admission.rules import ANSWERED, answered, ping_of_subscriber
-from kvservice.dispatch.admission.shortcuts import Shortcuts
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.watch import ClientWatches
-from kvservice.dispatch.dispatcher import Dispatcher
 from kvservice.dispatch.internal_client import InternalClient
-from kvservice.dispatch.router import Router
 from kvservice.errors import CrossSlot, OutcomeUnknownError, RedanError, RequestError, TransactionAborted
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.node.acl.users import Permissions
 from kvservice.node.ports import ServerCall
 from kvservice.observability.stats import Stats
-from kvservice.protocol.encoding import encode_command
-from kvservice.protocol.reply import OK, QUEUED, Encoded, ErrorReply, Pending, Reply
+from kvservice.protocol.reply import OK, QUEUED, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.protocol.transaction import Transaction
@@ -43,10 +40,6 @@ from kvservice.state_machine.slot_check import slot_of_command
 Admitted = tuple[CommandSpec | None, Args, RedanError | None]
 """The spec and the arguments to run, and the error if the command is refused."""
 
-MULTIS: Final = ([b"MULTI"], [b"multi"])
-EXECS: Final = ([b"EXEC"], [b"exec"])
-MULTI_RESP: Final = encode_command(MULTIS[0])
-EXEC_RESP: Final = encode_command(EXECS[0])
 ANSWER_OK: Final = answered(OK)
 ANSWER_QUEUED: Final = answered(QUEUED)
 
@@ -60,22 +53,16 @@ class Transactions:
         machine: Machine,
         stats: Stats,
         permissions: Permissions,
-        router: Router,
-        dispatcher: Dispatcher,
         watches: ClientWatches,
         monitors: Monitors,
         refusal_of: Callable[[Session, CommandSpec, Args], RedanError | None],
-        shortcuts: Shortcuts,
     ) -> None:
         self._table = table
         self._machine = machine
         self._stats = stats
         self._permissions = permissions
-        self._router = router
-        self._dispatcher = dispatcher
         self._watches = watches
         self._monitors = monitors
-        self._shortcuts = shortcuts
         self._refusal_of = refusal_of
 
     def admit(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError | None) -> Admitted:
@@ -111,36 +98,6 @@ class Transactions:
             transaction.abort()
             return spec, args, error
         return ANSWERED, ANSWER_QUEUED, None
-
-    def submit_whole(self, session: Session, commands: list[Args], raw: bytes | None, arrived_ns: int) -> bool:
-        """Dispatch a pipelined MULTI … EXEC of plain commands; return False if ``commands`` is not one. Hot path.
-
-        This does for the whole transaction what ``admit`` does command by command. ``raw`` is its RESP, if known.
-        """
-        if commands[0] not in MULTIS or commands[-1] not in EXECS or session.watch:
-            return False
-        inside = commands[1:-1]
-        specs = self._shortcuts.admitted_transaction(session, inside)
-        if specs is None or not self._router.may_write(session) or not self._shortcuts.reserve_for(specs, inside):
-            return False
-        whole = composed(b"", specs, inside)
-        spec = self._table.find_any(whole.name)
-        assert spec is not None
-        self._stats.ran(self._table.by_name[b"MULTI"], 1, 0, 0)
-        session.has_pending_move |= any(each.moves_data for each in specs)
-        payload = b""
-        if spec.is_write:
-            payload = encoded(whole, raw[len(MULTI_RESP) : -len(EXEC_RESP)] if raw is not None else b"")
-        if raw is not None and session.fd >= 0 and session.reply_mode == "on":
-            # A socket does not count replies, so +OK and all +QUEUED can go as one pre-encoded reply.
-            answers = answered(cast("Reply", Encoded(b"+OK\r\n" + b"+QUEUED\r\n" * len(inside))))
-            self._dispatcher.dispatch(session, [ANSWERED, spec], [answers, whole], arrived_ns, payload)
-        else:
-            specs = [*[ANSWERED] * (len(inside) + 1), spec]
-            self._dispatcher.dispatch(
-                session, specs, [ANSWER_OK, *[ANSWER_QUEUED] * len(inside), whole], arrived_ns, payload
-            )
-        return True
 
     def _keep_to_slot(self, session: Session, spec: CommandSpec, args: Args) -> CrossSlot | None:
         """With shards, note the slot of an admitted WATCH or queued command; return an error if it is a second one."""

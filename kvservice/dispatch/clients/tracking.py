@@ -29,6 +29,7 @@ from kvservice.dispatch.batch import Call
 from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.internal_client import InternalSession
+from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.listeners import Interest
 from kvservice.node.commands.tracking import caching_mode
@@ -148,6 +149,18 @@ class Tracking:
         if is_tracked:
             self._add_reads(session, spec, args)
 
+    def remember_plain(self, session: Session, specs: list[CommandSpec], commands: list[Args]) -> None:
+        """Do what ``remember`` does for each of some plain commands outside a transaction. Hot path."""
+        mode = session.tracking
+        assert mode is not None
+        if mode.is_marked:
+            self.remember(session, specs[0], commands[0])
+            specs, commands = specs[1:], commands[1:]
+        if specs:
+            mode.has_added_data = specs[-1].deny_oom
+            if mode.tracks_next:
+                self._add_keys(session, specs, commands)
+
     def remember_transaction(self, session: Session) -> None:
         """Record the keys that the queued commands read, for an EXEC with node commands. Some may be CLIENT CACHING."""
         self.expect_scripts(session)
@@ -165,12 +178,24 @@ class Tracking:
                     self.expect_scripts(session)
 
     def _add_reads(self, session: Session, spec: CommandSpec, args: Args) -> None:
-        table = self._machine.table
-        inside = [(spec, args)] if spec.inside is None else [(table.spec_for(each), each) for each in spec.inside(args)]
-        for its_spec, command in inside:
-            if its_spec.needs_leader and not (its_spec.is_script or its_spec.is_write or command[0] in WATCHES):
-                for key in its_spec.keys_of(command):
-                    self._add_reader(bytes(key), session)
+        if spec.inside is not None:
+            inside = spec.inside(args)
+            self._add_keys(session, [*map(self._machine.table.spec_for, inside)], inside)
+        elif args[0] not in WATCHES:
+            self._add_keys(session, [spec], [args])
+
+    def _add_keys(self, session: Session, specs: list[CommandSpec], commands: list[Args]) -> None:
+        readers = self._readers
+        for spec, args in zip(specs, commands, strict=True):
+            if spec.needs_leader and not (spec.is_script or spec.is_write):
+                try:
+                    keys = spec.keys_of(args)
+                except RequestError:
+                    # The command is malformed, and reads nothing.
+                    continue
+                for key in keys:
+                    if session not in readers.get(key, ()):
+                        self._add_reader(bytes(key), session)
         if len(self._readers) > self._keys_max + self._overdraft:
             self._evict()
 

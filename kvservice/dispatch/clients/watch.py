@@ -105,6 +105,10 @@ class ClientWatches:
         """Return the name of a new set."""
         return self._ids.new_name() + ON_LEADER if self._machine.level >= LEVEL_8 else self._ids.new_name()
 
+    def is_on_leader(self, session: Session) -> bool:
+        """Return whether a session's next WATCH is for a set on the leader."""
+        return session.watch.endswith(ON_LEADER) if session.watch else self._machine.level >= LEVEL_8
+
     def command(self, session: Session, keys: Args) -> Args:
         """Return the internal command that adds keys to a session's set."""
         is_first = not session.watch

@@ -28,6 +28,10 @@ class ImmediateReads:
         if self._runner.begin_long(call, now_ms):
             return 1
         call.session.remove_pending()
+        return self.run_short(call, now_ms)
+
+    def run_short(self, call: Call, now_ms: int = 0) -> int:
+        """Do the same for a call that is not a long read."""
         replies = self._runner.read_call(call, now_ms)
         answered = len(replies)
         self.finish(call, replies)

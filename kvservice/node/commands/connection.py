@@ -159,7 +159,7 @@ def checked_name(name: bytes) -> bytes:
 
 def is_printable(text: bytes) -> bool:
     """Return whether a text has only the characters from ``!`` to ``~``."""
-    return all(33 <= byte <= 126 for byte in text)
+    return not text or 33 <= min(text) <= max(text) <= 126
 
 
 @command("select index:integer", "loading stale fast", since="1.0.0", needs_connection=True)
