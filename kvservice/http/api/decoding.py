@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from codecs import BOM_UTF8
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from json import detect_encoding
 from typing import Final
 from urllib.parse import parse_qsl
@@ -79,9 +79,14 @@ def age_ms_of(request: Request) -> int:
     return max(1, int(age))
 
 
-@asynccontextmanager
-async def received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterator[bytearray]:
+def received(request: Request, gate: Gate, bytes_max: int) -> AbstractAsyncContextManager[bytearray]:
     """Read the body, and count it in the node's budget for pending requests. Raises HttpError, Overloaded."""
+    has_body = "content-length" in request.headers or "transfer-encoding" in request.headers
+    return _received(request, gate, bytes_max) if has_body else nullcontext(bytearray())
+
+
+@asynccontextmanager
+async def _received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterator[bytearray]:
     announced_bytes = int(request.headers.get("content-length", 0))
     _check_length(announced_bytes, bytes_max)
     body, taken_bytes = bytearray(), 0
@@ -124,7 +129,7 @@ def _check_length(size_bytes: int, bytes_max: int) -> None:
 
 def body_of(body: bytearray, shape: type[Strict]) -> Strict:
     """Decode the body, and empty it to free its memory. An empty body is an empty object. Raise InvalidField."""
-    if not (encoding := detect_encoding(body)).startswith("utf-8"):
+    if body and not (encoding := detect_encoding(body)).startswith("utf-8"):
         raise InvalidField("body", f"it is encoded in {encoding[:6].upper()}; send it as UTF-8")
     if body.startswith(BOM_UTF8):
         del body[: len(BOM_UTF8)]

@@ -174,13 +174,14 @@ async def _page(call: Call, kind: str, query: ReadQuery, limit: int) -> tuple[li
 def _entries(kind: str, elements: list[Any], query: ReadQuery) -> list[Entry]:
     bytes_max = query.truncate
 
-    def with_value(value: bytes, **name: Any) -> Entry:
+    def with_value(value: bytes, field: Bytes | UnsetType = UNSET, index: int | UnsetType = UNSET) -> Entry:
         is_cut = 0 < bytes_max < len(value)
-        return Entry(**name, value=_cut(value, bytes_max), digest=digest_of(value), truncated=is_cut)
+        shown = _cut(value, bytes_max) if is_cut else to_json(value)
+        return Entry(field, index, value=shown, digest=digest_of(value), truncated=is_cut)
 
     match kind:
         case "hash":
-            return [with_value(value, field=to_json(field)) for field, value in _pairs(elements)]
+            return [with_value(value, to_json(field)) for field, value in _pairs(elements)]
         case "list":
             numbered = enumerate(elements, int(query.cursor))
             return [with_value(value, index=-1 - index if query.reverse else index) for index, value in numbered]

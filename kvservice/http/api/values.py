@@ -7,8 +7,10 @@ Guarantees: no byte is lost in either direction. An object in a reply is binary 
 
 from __future__ import annotations
 
+from contextlib import suppress
+from itertools import chain
 from math import isfinite
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias, cast
 
 from msgspec import Meta, Struct
 
@@ -20,6 +22,7 @@ from kvservice.protocol.reply import ByProtocol, ErrorReply, MapReply, NullArray
 
 DEPTH_MAX: Final = 256
 """The nesting of JSON arrays in a reply. Only a script can reach it, and it keeps recursion below Python's limit."""
+_ONLY_BYTES: Final = frozenset({bytes})
 
 
 class Strict(Struct, forbid_unknown_fields=True):
@@ -98,9 +101,17 @@ def reply_to_json(reply: Reply, depth: int = 0) -> object:
         case ByProtocol():
             return reply_to_json(reply.resp3, depth)
         case dict():
-            return [[reply_to_json(key, depth + 2), reply_to_json(value, depth + 2)] for key, value in reply.items()]
+            return reply_to_json(MapReply(chain.from_iterable(reply.items())), depth)
         case MapReply() | PairsReply():
-            return reply_to_json(reply.pairs(), depth)
+            flat = _elements_to_json(reply, depth + 2)
+            return [*zip(flat[::2], flat[1::2], strict=True)]
         case list() if type(reply) not in ENCODED_LISTS:
-            return [reply_to_json(element, depth + 1) for element in reply]
+            return _elements_to_json(reply, depth + 1)
     raise TypeError(f"{type(reply).__name__} cannot be converted to JSON")
+
+
+def _elements_to_json(elements: list[Reply], depth: int) -> list[object]:
+    if depth <= DEPTH_MAX and _ONLY_BYTES.issuperset(map(type, elements)):
+        with suppress(UnicodeDecodeError):
+            return [*map(bytes.decode, cast("list[bytes]", elements))]
+    return [reply_to_json(element, depth) for element in elements]

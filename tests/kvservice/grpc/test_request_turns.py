@@ -103,7 +103,11 @@ async def test_requests_of_idle_clients_delay_nobody_while_an_entry_is_paused(no
 
 
 @pytest.mark.parametrize("chunks", [1, 4])
-@pytest.mark.parametrize("headers", [[(b"content-length", b"%d" % LONG_BYTES)], []], ids=["length", "chunked"])
+@pytest.mark.parametrize(
+    "headers",
+    [[(b"content-length", b"%d" % LONG_BYTES)], [(b"transfer-encoding", b"chunked")]],
+    ids=["length", "chunked"],
+)
 async def test_waiting_long_http_requests_start_one_at_a_time(node, headers, chunks):
     running = asyncio.Queue()
 
