@@ -156,6 +156,9 @@ def _gathered(combine: Combine, begin: Begin, limits: EncodingLimits, sets: Sequ
 
 
 def _united(limits: EncodingLimits, sets: Sequence[Set | None]) -> Set:
+    """Return the members of all sets. If they may be too many for a compact encoding, they are copied as stored."""
+    if sum(map(len, filter(None, sets))) <= min(limits.set_max_intset_entries, LONG_FROM):
+        return _set_of(*union(limits, sets))
     members = _set_of(HASHTABLE, [])
     for source in paced(filter(None, sets)):
         if source.encoding == INTSET:

@@ -8,8 +8,9 @@ Reference: the Redis command pages of ZUNION, ZINTER, ZDIFF, their STORE forms, 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 from operator import itemgetter
-from typing import Final, NamedTuple, cast
+from typing import Final, NamedTuple
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.declare import CommandGroup
@@ -60,7 +61,8 @@ INTERSECTION: Final = Combination(lambda sources: [_by_size(sources)], True, min
 DIFFERENCE: Final = Combination(lambda sources: [sources], False, itemgetter(0))
 
 
-class Options(NamedTuple):
+@dataclass(slots=True)
+class Options:
     """The options after the keys."""
 
     weights: list[float]
@@ -73,15 +75,17 @@ class Options(NamedTuple):
 
 def _sources(ctx: Context, keys: Sequence[bytes]) -> list[Set | SortedSet]:
     """Return the sets or sorted sets at some keys. Raise WrongType."""
-    values = [*map(ctx.db.get, keys)]
-    for key, value in zip(keys, values, strict=True):
+    sources: list[Set | SortedSet] = []
+    for key, value in zip(keys, [*map(ctx.db.get, keys)], strict=True):
         if value is None:
             ctx.missed(key)
+            sources.append(NO_MEMBERS)
             continue
         ctx.hits += 1
         if type(value) is not Set and type(value) is not SortedSet:
             raise WrongType
-    return [NO_MEMBERS if value is None else cast("Set | SortedSet", value) for value in values]
+        sources.append(value)
+    return sources
 
 
 def _asked(ctx: Context, args: Args, first: int, words: frozenset[bytes]) -> tuple[list[Set | SortedSet], Options]:
@@ -106,13 +110,13 @@ def _options(ctx: Context, texts: Args, words: frozenset[bytes], sources: int) -
         if word not in words or left < (sources if word == b"WEIGHTS" else word != b"WITHSCORES"):
             raise RequestError(SYNTAX_ERROR)
         if word == b"WITHSCORES":
-            options = options._replace(with_scores=True)
+            options.with_scores = True
         elif word == b"WEIGHTS":
-            weights = [score_of(text, "weight value is not a float") for text in texts[position : position + sources]]
-            options = options._replace(weights=weights)
+            weights = texts[position : position + sources]
+            options.weights = [score_of(text, "weight value is not a float") for text in weights]
             position += sources
         elif word == b"LIMIT":
-            options = options._replace(limit=at_least(0, texts[position], "LIMIT can't be negative"))
+            options.limit = at_least(0, texts[position], "LIMIT can't be negative")
             position += 1
         else:
             aggregate = texts[position].upper()
@@ -120,7 +124,7 @@ def _options(ctx: Context, texts: Args, words: frozenset[bytes], sources: int) -
             join = JOINS.get(b"SUM" if counts else aggregate)
             if join is None:
                 raise RequestError(SYNTAX_ERROR)
-            options = options._replace(join=join, counts=counts)
+            options.join, options.counts = join, counts
             position += 1
     return options
 
