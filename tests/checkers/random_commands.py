@@ -27,6 +27,7 @@ return replies
 """
 LIBRARY = f"#!lua name=checkers\nredis.register_function('run_commands', function(KEYS, ARGV) {RUN_COMMANDS} end)"
 
+INSTEAD_OF_REPLIES = "instead of all replies"
 WAYS_WITHOUT_LUA = ("plain", "MULTI", "WATCH")
 WAYS = ("plain",) * 8 + ("MULTI", "MULTI", "WATCH", "EVAL", "EVAL", "EVAL without keys", "FCALL", "MULTI with EVAL")
 
@@ -87,7 +88,7 @@ class Request(NamedTuple):
         """Take the replies to `on_the_wire`. Where a whole failed or was aborted, each of its commands gets that."""
 
         def spread(reply, count: int) -> list:
-            return reply if isinstance(reply, list) else [("instead of all replies", reply)] * count
+            return reply if isinstance(reply, list) else [(INSTEAD_OF_REPLIES, reply)] * count
 
         count = len(self.commands)
         if self.way == "plain":

@@ -18,6 +18,7 @@ from tests.checkers.checker import Checker
 from tests.checkers.cluster import wait_for
 from tests.checkers.random_commands import (
     COMPARABLE_FORMS,
+    INSTEAD_OF_REPLIES,
     LIBRARY,
     REDIS_8_FORMS,
     RandomCommands,
@@ -33,6 +34,7 @@ PIPELINES_OF_A_SESSION = 25
 UNORDERED = ("SMEMBERS", "SINTER", "SUNION", "SDIFF", "HKEYS", "HVALS", "GEOSEARCH")
 # EXEC may answer null to the clients of a node that was away for ten seconds.
 WATCHES_ARE_KEPT_S = 8.0
+ABORTED = (INSTEAD_OF_REPLIES, None)
 
 
 class DifferenceError(Exception):
@@ -106,10 +108,15 @@ class Session:
         self.compare([*requests, plain("DEL", *keys)])
 
     def compare(self, requests: list[Request]) -> None:
+        is_watching = any(request.way == "WATCH" for request in requests)
+        term = self.term() if is_watching else None
         began = time.monotonic()
         answered = send(self.redan, requests, self.commands.random)
-        if time.monotonic() - began > WATCHES_ARE_KEPT_S and any(request.way == "WATCH" for request in requests):
+        if is_watching and time.monotonic() - began > WATCHES_ARE_KEPT_S:
             raise ConnectionAbortedError("the node may have lost its watches")
+        has_aborted = any(replies[-1] == ABORTED for replies in answered)
+        if is_watching and has_aborted and self.term() != term:
+            raise ConnectionAbortedError("a watch may have ended with its leader")
         pairs = [with_pops_as_removals(*pair) for pair in zip(requests, answered, strict=True)]
         expected = send(self.redis, [request for request, _replies in pairs])
         for (request, replies), replies_of_redis in zip(pairs, expected, strict=True):
@@ -118,6 +125,12 @@ class Session:
                 if comparable(command, ours) != comparable(command, theirs):
                     raise DifferenceError(self.describe(request, command, ours, theirs))
             self.checker.count(request.way, len(replies))
+
+    def term(self) -> bytes:
+        info = self.redan.call("INFO", "raft")
+        if is_caused_by_a_fault(info):
+            raise ConnectionAbortedError("a fault has hit INFO")
+        return re.search(rb"raft_term:(\d+)", info)[1]
 
     def describe(self, request: Request, command: list, ours, theirs) -> str:
         related = [earlier for earlier in self.past[:-1] if any(word in earlier.keys for word in command[1:12])]
