@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from time import perf_counter_ns
 
+from kvservice.commands.internal.transactions import uses_leader_watch
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.reads.immediate_reads import ImmediateReads
 from kvservice.dispatch.reads.local_reads import LocalReads
@@ -61,8 +62,8 @@ class Dispatcher:
         session.last_command = specs[-1].name
         has_one_spec = len(specs) == 1 and (is_alone or not specs[0].may_be_long(commands[0]))
         call = Call(session, session.db, specs, commands, arrived_ns, specs[0] if has_one_spec else None)
-        if specs[-1].group == "transactions" and call.uses_leader_watch:
-            self._dispatch_to_watch(call, payload)
+        if specs[-1].group == "transactions" and uses_leader_watch(specs[-1], commands[-1]):
+            self._dispatch_to_watch(call)
         elif payload:
             self._router.enqueue(call, payload)
         elif (call.spec is None and call.has_scripts) or (call.spec is not None and call.spec.is_script):
@@ -81,7 +82,7 @@ class Dispatcher:
         else:
             self._immediate_reads.run(call)
 
-    def _dispatch_to_watch(self, call: Call, payload: bytes) -> None:
+    def _dispatch_to_watch(self, call: Call) -> None:
         """Run the only call of a session on the leader, which has its watch. Hot path."""
         router, session, spec = self._router, call.session, call.specs[-1]
         assert not session.pending, "a command about a watch could overtake earlier calls"
@@ -90,7 +91,7 @@ class Dispatcher:
         elif router.is_forwarding:
             router.ask_leader(call)
         elif spec.is_write:
-            router.enqueue_watched(call, payload)
+            router.enqueue_watched(call)
         elif self._read_modes.skips_round_on_leader(session) or (spec.inside is None and router.has_applied_commits):
             # WATCH tells the client nothing, so it needs no proof of leadership: only the leader can commit its EXEC.
             self._immediate_reads.run_short(call)

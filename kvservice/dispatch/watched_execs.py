@@ -14,28 +14,41 @@ Reference: docs/internals/features.md, "Watches".
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import itemgetter
 from time import perf_counter_ns
-from typing import Final
+from typing import Final, cast
 
-from kvservice.commands.internal.transactions import commands_in, without_watch
+from msgspec import Struct
+
+from kvservice.commands.internal.transactions import Whole, commands_in, without_watch
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.reads.unapplied_keys import UnappliedKeys
 from kvservice.dispatch.status import Timers
 from kvservice.keyspace.database import TimestampNeeded
-from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import NULL_ARRAY
 
 POLL_SECONDS: Final = 0.001
 """How often to look whether the log is applied, because nobody reports entries such as a membership change."""
 BYTES_MAX: Final = 256 * 1024
 """Beyond this much payload, which takes a few milliseconds to check, further EXECs wait for the next entry."""
+_KEY_OF: Final = itemgetter(1)
 
 
 def checked(call: Call) -> Call:
     """Return a call that ends with an EXEC as it runs once that has passed the check."""
     commands = [*call.commands[:-1], without_watch(call.commands[-1])]
     return Call(call.session, call.db, call.specs, commands, call.arrived_ns, call.spec)
+
+
+class Waiting(Struct, frozen=True):
+    """A call that waits for its check."""
+
+    call: Call
+    watch: bytes
+    checked: Call
+    payload: bytes
+    """What runs, and what is logged, if it passes."""
 
 
 class WatchedExecs:
@@ -49,15 +62,16 @@ class WatchedExecs:
         self._timers = timers
         self._schedule = schedule
         self._is_polling = False
-        self.waiting: list[tuple[Call, bytes]] = []
-        """Oldest first, each with its payload."""
+        self.waiting: list[Waiting] = []
+        """Oldest first."""
         self.size_bytes = 0
-        """The length of these payloads."""
+        """The length of their payloads."""
 
-    def add(self, call: Call, payload: bytes = b"") -> None:
-        """Take a pending call. ``payload`` is the RESP of its EXEC without the watch, if the caller has it."""
-        payload = payload or encode_command(without_watch(call.commands[-1]))
-        self.waiting.append((call, payload))
+    def add(self, call: Call) -> None:
+        """Take a pending call. Hot path."""
+        passed = checked(call)
+        payload = cast("Whole", passed.commands[-1]).encoded()
+        self.waiting.append(Waiting(call, call.commands[-1][1], passed, payload))
         self.size_bytes += len(payload)
         self._schedule()
 
@@ -71,7 +85,7 @@ class WatchedExecs:
     def take_waiting(self) -> list[Call]:
         """Return all calls, undecided."""
         waiting, self.waiting, self.size_bytes = self.waiting, [], 0
-        return [call for call, _payload in waiting]
+        return [each.call for each in waiting]
 
     def poll_later(self) -> None:
         """Have the router look again soon."""
@@ -86,32 +100,28 @@ class WatchedExecs:
 
     def fill(self, batch: Batch, stamp_ms: int) -> list[Call]:
         """Put the EXECs that pass into an empty batch; return those that fail, for ``abort``. Hot path."""
-        watches = self._watches
         waiting, self.waiting = self.waiting, []
         self._machine.begin_read(stamp_ms)
         passed = batch.checked = []
         failed: list[Call] = []
+        ended: list[bytes] = []
         changed: set[bytes] = set()
-        for position, (call, payload) in enumerate(waiting):
-            args = call.commands[-1]
-            name = args[1]
-            if not self._is_intact(name):
+        is_full = False
+        for each in waiting:
+            call, watch, payload = each.call, each.watch, each.payload
+            is_full = is_full or (batch.payload_bytes > 0 and batch.payload_bytes + len(payload) > BYTES_MAX)
+            if not (is_full or self._is_intact(watch)):
                 failed.append(call)
-            elif changed and not changed.isdisjoint([key for _db, key in watches.places_of(name)]):
-                self.waiting.append((call, payload))
+            elif is_full or (changed and not changed.isdisjoint(map(_KEY_OF, self._watches.places_of(watch)))):
+                self.waiting.append(each)
                 continue
-            elif batch.calls and batch.payload_bytes + len(payload) > BYTES_MAX:
-                self.waiting += waiting[position:]
-                break
             else:
-                watches.forget((name,))
+                ended.append(watch)
                 batch.append(call, payload)
-                passed.append(checked(call))
-                if position + 1 < len(waiting) and not self._note_changes(changed, call):
-                    self.size_bytes -= len(payload)
-                    self.waiting += waiting[position + 1 :]
-                    break
+                passed.append(each.checked)
+                is_full = each is waiting[-1] or not self._note_changes(changed, call)
             self.size_bytes -= len(payload)
+        self._watches.forget(ended)
         return failed
 
     def _is_intact(self, name: bytes) -> bool:

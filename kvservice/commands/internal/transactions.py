@@ -27,7 +27,7 @@ from typing import Final, overload
 
 from kvservice.commands.base.declare import CommandGroup, Fields
 from kvservice.commands.base.nested import Several, Variants, commands_from, transaction_fields
-from kvservice.protocol.encoding import encode_command
+from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, no_keys
 from kvservice.state_machine.behaviour_levels import UNWATCH_TAKES_DUPLICATES
@@ -54,7 +54,7 @@ command = CommandGroup()
 
 
 class Whole(Sequence[bytes]):
-    """The arguments of a REDAN.EXEC, flattened only on demand, which the fast path never does."""
+    """The arguments of a REDAN.EXEC, flattened only on demand."""
 
     __slots__ = ("_args", "inside", "name", "watch")
 
@@ -73,6 +73,10 @@ class Whole(Sequence[bytes]):
                 args.append(b"%d" % len(command))
                 args += command
         return self._args
+
+    def encoded(self) -> bytes:
+        """Return it as RESP. Hot path."""
+        return encode_commands([self.args])
 
     def __len__(self) -> int:
         return COMMANDS_AT + len(self.inside) + sum(map(len, self.inside))
@@ -227,24 +231,6 @@ def name_for(specs: Iterable[CommandSpec], watch: bytes = b"") -> bytes:
 def composed(watch: bytes, specs: Iterable[CommandSpec], commands: list[Args]) -> Whole:
     """Return the REDAN.EXEC that runs ``commands``, whose specs are ``specs``. Hot path."""
     return Whole(name_for(set(specs), watch), watch, commands)
-
-
-def encoded(args: Whole, raw: bytes) -> bytes:
-    """Encode a REDAN.EXEC as RESP. ``raw`` is the RESP of the commands inside, or empty. Hot path.
-
-    Rewriting each array header in ``raw`` into the argument that gives the command's length takes a tenth of the time
-    of encoding anew. The headers are found by their ``*``, so this works only if no argument contains one.
-    """
-    inside = args.inside
-    if not raw or args.watch or raw.count(b"*") != len(inside):
-        return encode_command(args)
-    lengths = [*map(len, inside)]
-    count = COMMANDS_AT + len(inside) + sum(lengths)
-    if max(lengths) < 10:
-        within = raw.replace(b"*", b"$1\r\n")
-    else:
-        within = b"".join([b"$%d\r\n%b" % (command.index(b"\r"), command) for command in raw.split(b"*")[1:]])
-    return b"*%d\r\n$%d\r\n%b\r\n$0\r\n\r\n%b" % (count, len(args.name), args.name, within)
 
 
 @command.derived

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final, cast
 
-from kvservice.commands.internal.transactions import ON_LEADER, Whole, encoded, name_for
+from kvservice.commands.internal.transactions import ON_LEADER, Whole, name_for
 from kvservice.dispatch.admission.rules import ANSWERED, answered
 from kvservice.dispatch.admission.shortcuts import Shortcuts
 from kvservice.dispatch.clients.watch import ClientWatches
@@ -19,7 +19,6 @@ from kvservice.dispatch.dispatcher import Dispatcher
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.router import Router
 from kvservice.observability.stats import Stats
-from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import OK, QUEUED, Encoded, Reply
 from kvservice.protocol.session import Hold, Session
 from kvservice.protocol.table import Args, CommandTable
@@ -31,8 +30,6 @@ UNWATCHES: Final = ([b"UNWATCH"], [b"unwatch"])
 WATCH_NAMES: Final = (b"WATCH", b"watch")
 FIRST_NAMES: Final = frozenset([*WATCH_NAMES, *(args[0] for args in MULTIS + UNWATCHES)])
 """Outside a transaction, only commands that begin with one of these are taken."""
-MULTI_BYTES: Final = len(encode_command(MULTIS[0]))
-EXEC_BYTES: Final = len(encode_command(EXECS[0]))
 
 
 class PlainTransactions:
@@ -143,10 +140,7 @@ class PlainTransactions:
         assert spec is not None
         for each in kinds:
             session.has_pending_move |= each.moves_data
-        payload = b""
-        if spec.is_write:
-            logged = Whole(whole.name, b"", inside) if watch.endswith(ON_LEADER) else whole
-            payload = encoded(logged, raw[MULTI_BYTES:-EXEC_BYTES] if raw is not None and transaction is None else b"")
+        payload = whole.encoded() if spec.is_write and not watch.endswith(ON_LEADER) else b""
         if transaction is not None:
             session.transaction = None
             answers = [answered(QUEUED)] * (len(commands) - 1)

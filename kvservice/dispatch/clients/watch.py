@@ -140,9 +140,9 @@ class ClientWatches:
             self._in_log.send()
 
     def _forget_on_leader(self, watch: bytes) -> None:
-        if self._status.node.is_leader:
+        if watch in self._here:
             self._here.forget((watch,))
-        else:
+        elif not self._status.node.is_leader:
             self._on_leader.names.append(watch)
 
     def note_use(self, session: Session, spec: CommandSpec, watch: bytes) -> None:

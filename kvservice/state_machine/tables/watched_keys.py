@@ -138,7 +138,7 @@ class WatchTable:
 
     def forget(self, names: Iterable[bytes]) -> None:
         """Remove watches, ignoring unknown names."""
-        self._forget([name for name in names if name in self._watches])
+        self._forget([*filter(self._watches.__contains__, names)])
 
     def break_slots(self, slots: Container[int]) -> None:
         """Break the watches of all keys of some slots, whether the keys exist or not."""
@@ -168,13 +168,13 @@ class WatchTable:
         return {name[: name.index(SEPARATOR) + 1] for name in self._watches}
 
     def _forget(self, names: Iterable[bytes]) -> None:
-        was_needed = self.is_needed
+        was_needed = bool(self._names)
         for name in names:
             watch = self._watches[name]
             self._drop_keys(name, watch)
             del self._watches[name]
             self.bytes_used -= KEY_BYTES + len(name)
-        if was_needed and not self.is_needed:
+        if was_needed and not self._names:
             self.on_use()
 
     def _drop_keys(self, name: bytes, watch: Watch) -> None:
