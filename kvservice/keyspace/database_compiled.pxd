@@ -1,29 +1,29 @@
-"""The compiled write interface of a database: the only compiled code that changes its slot dicts and counters.
+"""Looks up and stores keys in a loop, for GET and SET in batches and for imports. Commands use Database instead.
 
-The functions mirror the primitives of keyspace/database.py, and call those for rare cases. A caller looks a key up,
-changes it, and calls ``commit`` once after any number of changes::
+A caller looks a key up, stores it, and calls ``commit`` once after any number of keys::
 
     cdef Found found
     cdef Pending pending = nothing_pending()
-    if find(db, key, &found) and is_unobserved(db, key):
-        store(db, None, &pending, &found, key, value)
-        pending.changes += 1
-        commit(db, &pending)
+    look_up(db.values, db.expires, slot, key, &found)
+    store(db, None, &pending, &found, key, value)
+    pending.changes += 1
+    commit(db, &pending)
 
-Guarantees: after ``commit``, the same keys, expiry times and counters as the Python methods leave.
-Leaves to the caller: using the Python methods for a speculation and for a key that has a listener; passing the
-running snapshot, or None, as ``saver``; counting ``Pending.changes``. Strings are not reported to blocked clients.
+Guarantees: after ``commit``, the same keys, expiry times and counters as the methods of Database leave.
+Leaves to the caller: using those methods for a speculation and for a key that has a listener; passing the running
+snapshot, or None, as ``saver``; counting ``Pending.changes``. Strings are not reported to blocked clients.
 """
 
-from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_CheckExact, PyByteArray_GET_SIZE
-from cpython.bytes cimport PyBytes_CheckExact, PyBytes_GET_SIZE
-from cpython.dict cimport PyDict_DelItem, PyDict_SetItem
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_CheckExact
+from cpython.bytes cimport PyBytes_CheckExact
+from cpython.dict cimport PyDict_SetItem
 from cpython.long cimport PyLong_CheckExact
 from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
 from kvservice.keyspace.expiry_times cimport ExpiryTimes
 from kvservice.keyspace.slots cimport slot_at
+from kvservice.keyspace.values cimport cost_of, key_cost
 
 cdef extern from "Python.h":
     PyObject* list_item "PyList_GET_ITEM"(PyObject* items, Py_ssize_t at) noexcept nogil
@@ -53,17 +53,10 @@ cdef struct Pending:
 cdef uint32_t crc32_at(const char* key, Py_ssize_t size) noexcept nogil
 cdef bint has_prefix(tuple prefixes, const char* key, Py_ssize_t size) noexcept
 cdef bint is_of_interest(object interest, bytes key) except -1
-cdef bint find(object db, bytes key, Found* found) except -1
-cdef bint is_unobserved(object db, bytes key) except -1
 cdef Py_ssize_t unindexed_keys_max(object db) except -1
 cdef PyObject* allocate_slot(object db, unsigned slot) except NULL
-cdef int set_expiry(object db, object saver, Pending* pending, Found* found, bytes key, long long expiry_ms) except -1
 cdef int remove_expiry(object db, object saver, Pending* pending, Found* found, object key) except -1
-cdef int remove_any(object db, Pending* pending, Found* found, bytes key) except -1
-cdef int replace_by_copy(object db, Found* found, bytes key) except -1
 cdef int commit(object db, Pending* pending) except -1
-cdef int opened_in_place(object db, bytes key) except -1
-cdef int changed_in_place(object db, bytes key, object growth_bytes, Py_ssize_t changes) except -1
 
 
 cdef inline Pending nothing_pending() noexcept:
@@ -95,7 +88,7 @@ cdef inline bint is_unindexed(object db, Pending* pending, const Found* found) e
 
 cdef inline int store(object db, object saver, Pending* pending, Found* found, object key, object value) except -1:
     """Insert or overwrite a key, as ``Database.store`` does. The value may be a collection if no client is blocked."""
-    cdef Py_ssize_t freed_bytes, cost
+    cdef Py_ssize_t freed_bytes = 0
     if found.value != NULL:
         freed_bytes = string_cost(found.value)
         if freed_bytes < 0:
@@ -115,39 +108,14 @@ cdef inline int store(object db, object saver, Pending* pending, Found* found, o
             found.keys = allocate_slot(db, found.slot)
         pending.keys += 1
         pending.size_bytes += key_cost(key)
-    cost = string_cost(<PyObject*>value)
-    pending.size_bytes += cost if cost >= 0 else <Py_ssize_t>value.cost
+    pending.size_bytes += cost_of(value)
     return PyDict_SetItem(<object>found.keys, key, value)
 
 
-cdef inline int remove(object db, object saver, Pending* pending, Found* found, object key) except -1:
-    """Remove a stored key and its expiry time, as ``Database.remove`` does."""
-    cdef Py_ssize_t cost = string_cost(found.value)
-    if cost < 0 or not is_unindexed(db, pending, found):
-        db.remove(found.slot, key)
-        return 0
-    if saver is not None:
-        saver.save_before(found.slot, key)
-    if found.has_expiry:
-        remove_expiry(db, None, pending, found, key)
-    pending.keys -= 1
-    pending.size_bytes -= key_cost(key) + cost
-    return PyDict_DelItem(<object>found.keys, key)
-
-
-cdef inline Py_ssize_t key_cost(object key) noexcept:
-    """Mirror keyspace/values.key_cost."""
-    return (PyBytes_GET_SIZE(key) + 48) & -16
-
-
-cdef inline Py_ssize_t string_cost(PyObject* value) noexcept:
-    """Mirror keyspace/values.cost_of for bytes, int and bytearray; return -1 for other types."""
-    if PyBytes_CheckExact(<object>value):
-        return (PyBytes_GET_SIZE(<object>value) + 48) & -16
-    if PyLong_CheckExact(<object>value):
-        return 32
-    if PyByteArray_CheckExact(<object>value):
-        return 64 + ((PyByteArray_GET_SIZE(<object>value) + 16) & -16)
+cdef inline Py_ssize_t string_cost(PyObject* value) except? -2:
+    """Return the cost of a string that needs no lazy free; -1 for other values."""
+    if PyBytes_CheckExact(<object>value) or PyLong_CheckExact(<object>value) or PyByteArray_CheckExact(<object>value):
+        return cost_of(<object>value)
     return -1
 
 

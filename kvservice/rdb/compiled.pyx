@@ -13,7 +13,7 @@ from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
 from kvservice.protocol.integers cimport digits_before, spells_integer
 from kvservice.keyspace.database_compiled cimport (
-    Found, Pending, commit, look_up, nothing_pending, set_expiry, slot_at, store, string_cost,
+    Found, Pending, commit, look_up, nothing_pending, slot_at, store, string_cost,
 )
 from kvservice.structures.entries cimport Id, id_of, number_of, packed as packed_entry
 from kvservice.structures.listpack_sizes cimport backlen_bytes, element_bytes, integer_element_bytes

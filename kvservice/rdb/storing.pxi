@@ -95,14 +95,15 @@ cdef class Storing:
             self.replaces and expiry is None and not found.has_expiry and string_cost(found.value) >= 0
         ):
             return False
-        store(self.db, self.saver, &self.pending, &found, name, value)
-        if not is_text and self.db.indexes is not None:
-            self.db.indexes.touch(name)
         self.pending.changes += 1
-        if expiry is not None:
-            expiry_ms = expiry
-            if self.hold_ms and expiry_ms < self.held_span_ms:
-                expiry_ms = self.hold_ms + max(<int64_t>0, expiry_ms)
-            set_expiry(self.db, self.saver, &self.pending, &found, name, expiry_ms)
-            self.pending.changes += 1
+        if expiry is None:
+            store(self.db, self.saver, &self.pending, &found, name, value)
+            if not is_text and self.db.indexes is not None:
+                self.db.indexes.touch(name)
+            return True
+        expiry_ms = expiry
+        if self.hold_ms and expiry_ms < self.held_span_ms:
+            expiry_ms = self.hold_ms + max(<int64_t>0, expiry_ms)
+        # This counts the second change.
+        self.db.set_until(name, value, expiry_ms)
         return True

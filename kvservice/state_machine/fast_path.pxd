@@ -53,7 +53,6 @@ cdef class FastPath:
     cdef int _follow_use(self, long long wall_clock_ms) except -1
     cdef int _gets(self, const Command* commands, const unsigned* slots, int count, Buffer* out, int protocol) except -1
     cdef bint _put_value(self, PyObject* found, Buffer* out, int protocol) except -1
-    cdef bint _mget(self, const Command* command, Buffer* out, int protocol) except -1
     cdef bint _find(self, const char* key, Py_ssize_t size, unsigned slot, PyObject** found) except -1
     cdef bint _needs_notification(self, object key, PyObject* expiry_times) except -1
     cdef int _set(self, unsigned slot, object key, object value) except -1

@@ -11,18 +11,17 @@ cdef enum Kind:
     CUT = 0  # the bytes end before the command does
     GET = 1
     SET = 2
-    MGET = 3
-    CALL = 4  # a command in the spec table, run by its Python function
-    POP = 5  # a command in the spec table that blocks if it finds nothing, with these arguments
-    TRANSACTION = 6  # MULTI, commands of the first four kinds, and EXEC
+    CALL = 3  # a command in the spec table, run by its Python function
+    POP = 4  # a command in the spec table that blocks if it finds nothing, with these arguments
+    TRANSACTION = 5  # MULTI, commands of the kinds GET, SET and CALL, and EXEC
 
 cdef enum:
     SPECS_MAX = 320
     PLACES = 1024  # size of the hash table of names; a power of two
     NAME_MAX = 24
-    PING_SPEC = 3  # after those of GET, SET and MGET
-    MULTI_SPEC = 4
-    EXEC_SPEC = 5
+    PING_SPEC = 2  # after those of GET and SET
+    MULTI_SPEC = 3
+    EXEC_SPEC = 4
     MULTI_BYTES = 15  # in RESP
     EXEC_BYTES = 14
 
@@ -78,8 +77,8 @@ cdef struct Command:
     bint is_write
     bint is_checked  # it, or a command inside, needs a check with these arguments
     bint moves_data
-    const char* key  # of MGET: where the header of its first key begins
-    Py_ssize_t key_size  # of MGET: how many keys there are
+    const char* key  # the first one
+    Py_ssize_t key_size
     const char* text  # of CALL and POP: where the first argument's header begins; of TRANSACTION: the first command
     Py_ssize_t text_size  # of CALL and POP: how many arguments there are; of TRANSACTION: how many commands
     const char* end
@@ -180,13 +179,15 @@ cdef class SpecTable:
     cdef public long long until_ns  # from then on, ``answer`` leaves commands that may be slow to Python
     cdef public object on_overdue  # is called for each of those
     cdef long long _transaction_ns  # when the running transaction began; 0 outside one
+    cdef long long _started_ns  # when the next command of ``answer`` begins
     cdef list _kept
     cdef uint64_t _sum
     cdef list _answers
 
     cdef bytearray usable_slots(self)
     cdef object call(self, const Spec* spec, list args)
-    cdef bint answer(self, const Command* command, object db, Buffer* out, int protocol) except -1
+    cdef int begin_answers(self, object db) except -1
+    cdef bint answer(self, const Command* command, Buffer* out, int protocol) except -1
     cdef bint is_overdue(self) noexcept
     cdef void begin_transaction(self) noexcept
     cdef int end_transaction(self, const Command* whole) except -1

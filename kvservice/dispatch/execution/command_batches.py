@@ -30,7 +30,7 @@ from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.call_modes import SLICED, TOP_LEVEL
 from kvservice.state_machine.machine import Machine
 
-NAMES: Final = (b"GET", b"SET", b"MGET", b"PING", b"MULTI", b"EXEC")
+NAMES: Final = (b"GET", b"SET", b"PING", b"MULTI", b"EXEC")
 """The commands that compiled code runs without calling their Python function."""
 
 

@@ -119,30 +119,33 @@ class Counted(bytes):
 
 @pytest.mark.parametrize("count", [2_000, 40_000])
 def test_flushall_frees_nothing_immediately_and_bounded_amount_per_step(count: int, ours: InProcess) -> None:
-    class Key(Counted):
-        """Of this test."""
-
     class Held(Counted):
         """Of this test."""
 
     db, budget_keys = ours.databases[0], 1_000
-    for number in range(count):
-        key = Key(b"key:%d" % number)
+    names = [b"key:%d" % number for number in range(count)]
+    unshared = min(map(getrefcount, names))
+
+    def freed_keys() -> int:
+        """A key must be exactly bytes, so it cannot count by itself."""
+        return [*map(getrefcount, names)].count(unshared)
+
+    for number, key in enumerate(names):
         db.set(key, Held(b"value"))
         db.set_expiry(key, ours.clock.now_ms + 100_000 + number)
     del key
     assert steps_of(lambda: ours.say("FLUSHALL")) < 5_000, "the databases, whatever they hold"
-    assert (Key.freed, Held.freed) == (0, 0)
+    assert (freed_keys(), Held.freed) == (0, 0)
     more = True
     for _ in range(SLICES_MAX):
-        keys, values = Key.freed, Held.freed
+        keys, values = freed_keys(), Held.freed
         more = free_slice(ours.databases, budget_keys)
         assert Held.freed - values <= budget_keys
-        assert Key.freed - keys <= budget_keys
+        assert freed_keys() - keys <= budget_keys
         if not more:
             break
     assert not more
-    assert (Key.freed, Held.freed) == (count, count)
+    assert (freed_keys(), Held.freed) == (count, count)
 
 
 def test_lazy_free_releases_large_values_in_memory_address_order(ours: InProcess) -> None:
