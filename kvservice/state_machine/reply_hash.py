@@ -13,10 +13,12 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvservice.keyspace.pausing import PIECE, pause
-from kvservice.protocol.reply import OK, ErrorReply, Reply, Status
+from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
 
 _MASK: Final = 0xFFFF_FFFF_FFFF_FFFF
 _PIECE: Final = PIECE
+_OF_NULL, _OF_NULL_ARRAY = crc32(repr(None).encode()), crc32(repr(NULL_ARRAY).encode())
+"""Workers that poll an empty queue get these replies all the time."""
 
 
 class Uncounted(list[Reply]):
@@ -47,6 +49,8 @@ def _hash_of(reply: Reply) -> int:
     """Return the hash of a reply of any type; 0 for OK, and for errors, which are counted separately."""
     if isinstance(reply, bytes):
         return crc32(reply)
+    if reply is None or reply is NULL_ARRAY:
+        return _OF_NULL if reply is None else _OF_NULL_ARRAY
     if isinstance(reply, list):
         total = place = 0
         for element in () if isinstance(reply, Uncounted) else reply:

@@ -13,6 +13,7 @@ from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.reply_text import printed
 from kvservice.scripting.values import as_tables
+from kvservice.structures.packed import Resp
 from tests.kvservice.grpc.generated_values import to_value
 
 ENCODERS = {
@@ -35,6 +36,7 @@ ONLY_FOR = {
     long_reply.PackedPieces: {"peer"},
     long_reply.LongReply: {*RESP, "peer"},
     **dict.fromkeys([reply.DeferredReply, reply.Pending, long_reply.RepliesInside, tuple, set, str], ()),
+    **dict.fromkeys([long_reply.InResp, Resp], ()),
 }
 TYPES = [
     kind
@@ -49,6 +51,8 @@ def example_of(kind):
         return kind(int, iter([[b"a", b"b"]]))
     if kind is long_reply.RepliesInside:
         return kind([], {}, 0)
+    if kind is long_reply.InResp:
+        return kind(0, iter)
     if kind is reply.ByProtocol:
         return kind(b"a", [b"b"])
     if kind is reply.ErrorReply:
