@@ -12,6 +12,7 @@ from kvservice.keyspace.database import Database
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.watched_keys import WatchTable
 
 OnReplies = Callable[[list[Reply]], None]
 
@@ -42,6 +43,9 @@ class MachinePort(Protocol):
     @property
     def memory(self) -> MemoryPort:
         """Memory accounting."""
+
+    def watches_with(self, name: bytes) -> WatchTable:
+        """Return the table that has a watch, if this node has it at all."""
 
 
 class ConsensusPort(Protocol):

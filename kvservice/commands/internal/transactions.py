@@ -197,20 +197,17 @@ def unwatch_all(context: Context, args: Args) -> Reply:
 
 
 _ON_LEADER: Final[Fields] = {"group": "transactions", "level": LEVEL_8, "quick": True}
+_WATCH_ON_LEADER: Final[Fields] = {**_ON_LEADER, "positions": KeySpec(2, -1), "shown_as": _as_watch}
 
 
-@command.internal(
-    LEADER_WATCH, -3, "readonly", counts_as=b"WATCH", positions=KeySpec(2, -1), shown_as=_as_watch, **_ON_LEADER
-)
+@command.internal(LEADER_WATCH, -3, "readonly", counts_as=b"WATCH", **_WATCH_ON_LEADER)
 def leader_watch(context: Context, args: Args) -> Reply:
     """Watch keys of the database on this node."""
     context.leader_watches.watch(args[1], context.db, args[2:])
     return OK
 
 
-@command.internal(
-    LEADER_WATCH_MORE, -3, "readonly", counts_as=b"WATCH", positions=KeySpec(2, -1), shown_as=_as_watch, **_ON_LEADER
-)
+@command.internal(LEADER_WATCH_MORE, -3, "readonly", counts_as=b"WATCH", **_WATCH_ON_LEADER)
 def leader_watch_more(context: Context, args: Args) -> Reply:
     """Add keys to a watch, unless it began on an earlier leader."""
     return leader_watch(context, args) if args[1] in context.leader_watches else OK

@@ -186,7 +186,7 @@ class Shortcuts:
         return specs if bytes_of(inside) <= CARRIED_BYTES_MAX else None
 
     def admits_control(self, session: Session, spec: CommandSpec, args: Args) -> bool:
-        """Return whether a MULTI, EXEC, WATCH or UNWATCH with a valid number of arguments is allowed. Hot path."""
+        """Return whether a well-formed MULTI, EXEC, WATCH or UNWATCH is allowed, apart from its commands. Hot path."""
         if not self._takes_transactions(session) or (len(args) > 1 and sum(map(len, args)) > self._short_bytes):
             return False
         return session.forbids is None or session.forbids(spec, args, is_noted=False) is None

@@ -11,7 +11,15 @@ from __future__ import annotations
 
 from typing import Final, cast
 
-from kvservice.commands.internal.transactions import ON_LEADER, Whole, name_for
+from kvservice.commands.internal.transactions import (
+    EXEC,
+    LEADER_WATCH,
+    LEADER_WATCH_MORE,
+    ON_LEADER,
+    Whole,
+    name_for,
+    uses_leader_watch,
+)
 from kvservice.dispatch.admission.rules import ANSWERED, answered
 from kvservice.dispatch.admission.shortcuts import Shortcuts
 from kvservice.dispatch.clients.watch import ClientWatches
@@ -20,15 +28,16 @@ from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.router import Router
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import OK, QUEUED, Encoded, Reply
-from kvservice.protocol.session import Hold, Session
-from kvservice.protocol.table import Args, CommandTable
+from kvservice.protocol.session import REMOTE, Hold, Session
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.protocol.transaction import Transaction
 
 MULTIS: Final = ([b"MULTI"], [b"multi"])
 EXECS: Final = ([b"EXEC"], [b"exec"])
 UNWATCHES: Final = ([b"UNWATCH"], [b"unwatch"])
 WATCH_NAMES: Final = (b"WATCH", b"watch")
-FIRST_NAMES: Final = frozenset([*WATCH_NAMES, *(args[0] for args in MULTIS + UNWATCHES)])
+FORWARDED_NAMES: Final = (LEADER_WATCH, LEADER_WATCH_MORE, EXEC.writing, EXEC.growing, EXEC.reading)
+FIRST_NAMES: Final = frozenset([*WATCH_NAMES, *FORWARDED_NAMES, *(args[0] for args in MULTIS + UNWATCHES)])
 """Outside a transaction, only commands that begin with one of these are taken."""
 
 
@@ -67,6 +76,8 @@ class PlainTransactions:
             return self._begin_watching(session, first, arrived_ns)
         elif first in UNWATCHES:
             return self._end_watching(session, first)
+        elif session.kind is REMOTE:
+            return self._take_forwarded(session, first, arrived_ns)
         elif first not in MULTIS or not self._shortcuts.admits_control(session, self._multi, first):
             return 0
         if commands[-1] in EXECS:
@@ -85,9 +96,27 @@ class PlainTransactions:
         args = self._watches.command(session, args[1:])
         spec = self._find_any(args[0])
         assert spec is not None
+        self._dispatch_alone(session, spec, args, arrived_ns)
+        return 1
+
+    def _dispatch_alone(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> None:
         self._dispatcher.dispatch(session, [spec], [args], arrived_ns)
         if session.pending:
             self._holds.hold(session, Hold.CALLS)
+
+    def _take_forwarded(self, session: Session, args: Args, arrived_ns: int) -> int:
+        """Take a WATCH, or the EXEC after it, that a follower has made into an internal command."""
+        shortcuts, spec = self._shortcuts, self._find_any(args[0])
+        if spec is None or session.pending or len(args) < 3 or not uses_leader_watch(spec, args):
+            return 0
+        if not (self._watches.is_on_leader(session) and shortcuts.admits_control(session, spec, args)):
+            return 0
+        if spec.inside is not None:
+            args = Whole(args[0], args[1], inside := spec.inside(args))
+            specs = shortcuts.admitted_in_transaction(session, inside)
+            if specs is None or not shortcuts.reserve_for(specs, inside):
+                return 0
+        self._dispatch_alone(session, spec, args, arrived_ns)
         return 1
 
     def _end_watching(self, session: Session, args: Args) -> int:

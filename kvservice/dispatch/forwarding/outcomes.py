@@ -11,8 +11,9 @@ Leaves to the caller: retrying what the log does not have (dispatch/forwarding/f
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
+from kvservice.commands.internal.transactions import Whole
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.forwarding.forwarder import Forwarder
@@ -157,6 +158,7 @@ def _as_logged(waiting: PendingCall, payload: bytes) -> Call | None:
         return call
     if call.uses_leader_watch:
         call = checked(call)
+        return call if payload == cast("Whole", call.commands[-1]).encoded() else None
     return call if decode_commands(payload) == [list(args) for args in call.writes()] else None
 
 

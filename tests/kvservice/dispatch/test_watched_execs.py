@@ -11,7 +11,7 @@ from kvservice.state_machine.machine import Machine
 from replication.core.messages import EntryKind
 from replication.errors import NotApplied
 from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, cluster_led_by_n1, link_from, moves
-from tests.kvservice.fake_node import FakeNode, Peer, resp
+from tests.kvservice.fake_node import FakeNode, Peer, resp, texts
 
 SCRIPT = "EVAL return(1) 0"
 ON_EACH_NODE = pytest.mark.parametrize("name", ["n1", "n2"], ids=["leader", "follower"])
@@ -338,6 +338,15 @@ def test_user_who_may_use_only_some_commands_and_keys_can_watch(cluster: FakeClu
     say(cluster, "n1", None, "ACL SETUSER app on >secret ~own:* +watch +multi +exec +incr +get")
     lines = ["AUTH app secret", "WATCH own:1", "WATCH own:2", "MULTI", inside, "EXEC"]
     assert not is_aborted(say(cluster, name, None, *lines))
+
+
+def test_leader_refuses_a_forwarded_exec_when_its_memory_is_full(cluster: FakeCluster) -> None:
+    peer = cluster.nodes["n2"].peer()
+    say(cluster, "n2", peer, "SET k 1", "WATCH k")
+    say(cluster, "n1", None, "CONFIG SET maxmemory 1")
+    [*_, reply] = say(cluster, "n2", peer, "MULTI", "SET j 1", "EXEC")
+    assert str(texts([reply])[0]).startswith("EXECABORT Transaction discarded because of: OOM")
+    assert count_watches(cluster) == 0
 
 
 def test_tracking_client_gets_no_invalidation_for_a_key_that_it_only_watches() -> None:
