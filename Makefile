@@ -63,7 +63,8 @@ LOWEST_TESTS = tests/kvservice tests/replication tests/persistence tests/securit
 SANITIZED_TESTS = $(addprefix tests/kvservice/commands/,test_common_commands.py test_differential.py test_scripts.py) \
 	$(addprefix tests/kvservice/,keyspace/test_database.py keyspace/test_expiry_times.py dispatch/slicing/test_speculator.py) \
 	$(addprefix tests/kvservice/,rdb scripting search/test_random_indexes.py structures protocol/test_bulk_strings.py \
-	gateway/test_front_against_general_path.py gateway/test_script_groups.py \
+	gateway/test_front_against_general_path.py gateway/test_script_groups.py gateway/test_mixed_pipelines.py \
+	dispatch/admission/test_shortcuts.py \
 	grpc/test_changes.py grpc/test_convert.py grpc/test_fast_path.py grpc/test_http2.py grpc/test_unauthenticated.py \
 	state_machine/tables/test_sets_with_request_ids.py \
 	state_machine/test_compiled_replay.py state_machine/test_fast_path.py dispatch/scripts/test_compiled_calls.py) \

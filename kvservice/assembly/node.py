@@ -153,7 +153,7 @@ class Parts:
         voter_memory.check()
         switches = MasterSwitches(node, pubsub.announce)
         switches.check()
-        pubsub.reserved = dict.fromkeys(REDIRECTING_CHANNELS, node.config.sentinel_master_name.encode())
+        pubsub.reserved.update(dict.fromkeys(REDIRECTING_CHANNELS, node.config.sentinel_master_name.encode()))
         replica.status.on_leader_change.append(switches.check)
         node.budget.read_resident_bytes = platform.resident_bytes
         self.memory_watch = MemoryWatch(node.budget, node.buffers, self.machine, platform.monotonic)

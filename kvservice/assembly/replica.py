@@ -161,6 +161,7 @@ class ReplicaParts:
         self.watches = ClientWatches(machine, status, ids, timers, client, self.this_node)
         self.dispatcher.on_watch_used = self.watches.note_use
         self.pubsub = PubSub(config, machine, status, ids, timers, client)
+        runner.on_answered.append(self.pubsub.send_messages)
         self.monitors = Monitors(table, machine.context, timers.soon)
         self.tracking = Tracking(runner, holds, self.this_node.sessions, timers.soon)
         self.shortcuts = Shortcuts(

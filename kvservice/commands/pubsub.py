@@ -1,3 +1,4 @@
+# cython: nonecheck=True
 """PUBLISH, PUBSUB, and the replicated counts of subscribers.
 
 PUBLISH goes through the log like a write. So the subscribers of all nodes receive all messages in the same order, and
@@ -56,7 +57,10 @@ def publish(ctx: Context, args: Args) -> Reply:
     if ctx.on_published is not None:
         ctx.on_published(channel, args[2])
     count = table.totals.get(CHANNEL + channel, 0)
-    return count + sum([clients for _pattern, clients in table.patterns.matching(channel)])
+    if not table.patterns.is_empty:
+        for _pattern, clients in table.patterns.matching_cached(channel):
+            count += clients
+    return count
 
 
 @command(

@@ -10,12 +10,17 @@ from __future__ import annotations
 import re
 from bisect import insort
 from collections import Counter
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Iterator, MutableMapping, Sequence
 from itertools import count
 from operator import attrgetter
 from typing import Final, Generic, TypeVar
 
 from kvservice.protocol.glob import Matches, literal_start, matcher
+
+CACHED_NAMES_MAX: Final = 2048
+CACHED_NAME_BYTES_MAX: Final = 128
+CACHED_MATCHES_MAX: Final = 4
+"""So the cache of a ``PatternIndex`` takes about 1 MB at most."""
 
 V = TypeVar("V")
 
@@ -94,6 +99,9 @@ class PatternIndex(MutableMapping[bytes, V]):
         self._globs: dict[bytes, _Glob[V]] = {}
         self._by_start: PrefixIndex[dict[_Glob[V], None]] = PrefixIndex()
         self._numbers = count()
+        self._recent: dict[bytes, list[tuple[bytes, V]]] = {}
+        self.is_empty = True
+        """For callers to whom a call of ``len`` is too slow."""
 
     def matching(self, name: bytes) -> list[tuple[bytes, V]]:
         """Return the patterns that match a name, with their values, in insertion order."""
@@ -108,10 +116,23 @@ class PatternIndex(MutableMapping[bytes, V]):
         found.sort(key=attrgetter("number"))
         return [(glob.pattern, glob.value) for glob in found]
 
+    def matching_cached(self, name: bytes) -> Sequence[tuple[bytes, V]]:
+        """Like ``matching``, for names that come again and again, as channels do. Hot path."""
+        found = self._recent.get(name)
+        if found is None:
+            found = self.matching(name)
+            if len(name) <= CACHED_NAME_BYTES_MAX and len(found) <= CACHED_MATCHES_MAX:
+                if len(self._recent) >= CACHED_NAMES_MAX:
+                    self._recent.clear()
+                self._recent[name] = found
+        return found
+
     def __getitem__(self, pattern: bytes) -> V:
         return self._globs[pattern].value
 
     def __setitem__(self, pattern: bytes, value: V) -> None:
+        self._recent.clear()
+        self.is_empty = False
         if pattern in self._globs:
             self._globs[pattern].value = value
         else:
@@ -119,8 +140,10 @@ class PatternIndex(MutableMapping[bytes, V]):
             self._by_start.setdefault(literal_start(pattern), {})[glob] = None
 
     def __delitem__(self, pattern: bytes) -> None:
+        self._recent.clear()
         start = literal_start(pattern)
         glob = self._globs.pop(pattern)
+        self.is_empty = not self._globs
         del self._by_start[start][glob]
         if not self._by_start[start]:
             del self._by_start[start]

@@ -24,7 +24,7 @@ from kvservice.dispatch.admission.plain_commands import is_allowed_at, is_plain,
 from kvservice.dispatch.admission.replica_redirects import is_for_master
 from kvservice.dispatch.batch import COMMAND_BYTES
 from kvservice.dispatch.clients.pauses import Pauses
-from kvservice.dispatch.limits.growth import PredictedSizes, estimate_growth
+from kvservice.dispatch.limits.growth import StoredSizes, estimate_growth
 from kvservice.dispatch.limits.reserved_memory import ReservedMemory, bytes_of
 from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.router import Router
@@ -46,6 +46,8 @@ SHORT_BYTES_MAX: Final = 256 * 1024
 SHORT_ELEMENTS_MAX: Final = 4000
 """A write that adds no more bytes, and combines no more bytes and elements, takes a millisecond or two. It gains
 nothing from running ahead of its entry (dispatch/slicing/speculator)."""
+UNRECORDED_BYTES_MAX: Final = 1024
+"""A key of this size may be renamed without a record. The estimates of later writes err by no more than that."""
 FEW_COMMANDS: Final = 4
 _WRAPPED_NAME: Final = itemgetter(COMMAND_AT)
 
@@ -297,6 +299,8 @@ class Shortcuts:
             if type(sizes_after) is Extending:
                 length = sizes_after.length_min(args)
                 return length <= reserved.sizes_in(db)(args[1]) and length <= reserved.string_bytes_max
+            if spec.moves_data:
+                return reserved.sizes_in(db)(args[1]) <= UNRECORDED_BYTES_MAX
             if sizes_after is not None or spec.check_growth is None:
                 return False
             # A value's size is never less than its length.
@@ -327,20 +331,22 @@ class Shortcuts:
         reserved = self._reserved_memory
         if self._router.is_forwarding or reserved.is_full:
             return False
-        before = reserved.predicted(db, with_collected=True)
         try:
-            if not all(_is_short_write(spec, args, before) for spec, args in commands):
-                return False
             growth = estimate_growth(reserved.predicted(db, with_collected=True), commands)
             if growth.added_bytes > SHORT_BYTES_MAX or growth.needs_applied_keys or (growth.copies and follows_move):
                 return False
             for spec, args in commands:
+                if spec.begin is not None and spec.may_be_long(args):
+                    return False
+                if spec.makes_collection and not _has_short_inputs(spec, args, reserved.sizes_in(db)):
+                    return False
                 if spec.check_growth is not None:
-                    spec.check_growth(args, before, reserved.string_bytes_max - unsent_bytes - growth.added_bytes)
+                    bytes_max = reserved.string_bytes_max - unsent_bytes - growth.added_bytes
+                    spec.check_growth(args, reserved.sizes_in(db), bytes_max)
         except Exception:
             # As in ``passes_check``.
             return False
-        if reserved.refusal(growth) is not None:
+        if growth.added_bytes and reserved.refusal(growth) is not None:
             return False
         reserved.collect(growth, unsent_bytes)
         return True
@@ -371,10 +377,8 @@ class Shortcuts:
         return size_bytes <= self._reserved_memory.room_bytes and self._room.reserve(size_bytes)
 
 
-def _is_short_write(spec: CommandSpec, args: Args, sizes: PredictedSizes) -> bool:
-    """Return whether a command does little work, and has a reply that is no larger than its keys."""
-    if not spec.makes_collection:
-        return spec.is_write or not spec.may_be_long(args)
+def _has_short_inputs(spec: CommandSpec, args: Args, sizes: StoredSizes) -> bool:
+    """Return whether a write that combines collections does little work, and has a reply no larger than its keys."""
     if spec.has_key_patterns and b"GET" in map(bytes.upper, args):
         return False
     size_bytes = elements = 0

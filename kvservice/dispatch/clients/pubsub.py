@@ -11,7 +11,7 @@ A request changes the session and the counts at once. Its report takes one of tw
     in a pipeline   the report stands in the client's call, between the commands before and after it. Messages for
                     the client are then held back until the replies that precede them have been delivered
 
-Messages are collected while an entry is applied, and sent together after that entry's replies.
+Messages are collected while an entry is applied, and sent together after that entry's replies (clients/messages).
 
 Guarantees: each subscriber receives messages in log order. With no subscribers, a message costs one lookup. A
 subscriber is disconnected if the cluster has stopped counting it, or if its node skips entries to install a snapshot.
@@ -24,19 +24,19 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 from functools import partial
-from itertools import chain, groupby
-from operator import itemgetter
+from itertools import chain
 from typing import Final, NamedTuple
 
 from kvservice.commands.pubsub import HEAR, HEAR_NOT
 from kvservice.dispatch.admission.rules import ANSWERED, answered
 from kvservice.dispatch.clients.deferred import Deferred
+from kvservice.dispatch.clients.messages import HEADS, PATTERN_HEAD, Messages, with_string
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.dead_nodes import GONE_SECONDS, DeadNodes
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.keyspace.slots import slot_of
 from kvservice.node.master_switches import MessageFor
-from kvservice.protocol.encoding import encode_command, encode_resp2, encode_resp3
+from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.glob import literal_start
 from kvservice.protocol.name_indexes import PatternIndex
 from kvservice.protocol.reply import ErrorReply, Pending, PushReply, Reply, Several
@@ -53,7 +53,6 @@ NAMES_MAX: Final = 1000
 """Channels and patterns per internal command."""
 FILTERED_NAMES_MAX: Final = 64
 """With more subscribed names than this, publishing every keyspace notification is cheaper than filtering them."""
-MESSAGE: Final = {CHANNEL: b"message", SHARD: b"smessage"}
 WORDS: Final = {CHANNEL: b"subscribe", PATTERN: b"psubscribe", SHARD: b"ssubscribe"}
 LEAVING_WORDS: Final = {CHANNEL: b"unsubscribe", PATTERN: b"punsubscribe", SHARD: b"sunsubscribe"}
 SUBSCRIBING: Final = {
@@ -62,9 +61,6 @@ SUBSCRIBING: Final = {
 """By the name of each command: the type of the names that it takes, and whether it subscribes."""
 UNCOUNTED_AFTER_MS: Final = 5000
 """How long the subscribers of a silent node are counted if nodes never close their clients (cut_off_after_ms = 0)."""
-
-Message = tuple[bytes, bytes, bytes]
-"""The type of a channel (CHANNEL or SHARD), its name, and the payload."""
 
 
 class Request:
@@ -145,11 +141,12 @@ class PubSub:
         self._number = 0
         self._is_in_flight = False
         self._is_retry_due = False
-        self._messages: list[Message] = []
-        """Messages that wait for the end of their entry."""
         self._held: dict[Session, HeldMessages] = {}
         self.reserved: dict[bytes, bytes] = {}
         """Messages from clients are dropped on these channels if they contain this text (node/master_switches)."""
+        messages = Messages(self._subscribers, self._patterns, self.reserved, self._send, timers.soon)
+        self.publish = messages.publish
+        self.send_messages = messages.flush
         self._dead_nodes = DeadNodes(status, ids, timers)
         self._table = table = machine.context.tables.of(Subscriptions)
         table.on_report = self._report_applied
@@ -490,24 +487,16 @@ class PubSub:
 
     # -- messages -----------------------------------------------------------------------------------------------------
 
-    def publish(self, kind: bytes, channel: bytes, message: bytes) -> None:
-        """Queue a message for this node's subscribers. Hot path."""
-        if kind + channel in self._subscribers or (kind == CHANNEL and self._patterns):
-            if channel in self.reserved and kind == CHANNEL and self.reserved[channel] in message:
-                return
-            if not self._messages:
-                self._timers.soon(self.send_messages)
-            self._messages.append((kind, channel, message))
-
     def announce(self, channel: bytes, message_for: MessageFor) -> None:
         """Send messages of this node, which are not in the log and can differ between subscribers."""
         self.send_messages()
-        audiences = [([b"message"], channel, self._subscribers.get(CHANNEL + channel, {}))]
-        audiences += [([b"pmessage", each], each, sessions) for each, sessions in self._patterns.matching(channel)]
+        audiences = [(HEADS[CHANNEL], channel, self._subscribers.get(CHANNEL + channel, {}))]
+        for pattern, sessions in self._patterns.matching(channel):
+            audiences.append((with_string(PATTERN_HEAD, pattern), pattern, sessions))
         for head, subscription, sessions in audiences:
             for session in [*sessions]:
                 if (message := message_for(session, subscription)) is not None:
-                    self._send([session], [[*head, channel, message]])
+                    self._send([session], [with_string(with_string(head, channel), message)])
 
     def _subscribed_prefixes(self, head: bytes | None, channels: list[bytes]) -> tuple[bytes, ...]:
         """Return the prefixes of the keys whose notifications have a subscriber here (tables/notifications)."""
@@ -523,32 +512,15 @@ class PubSub:
         starts += [name[1:] for name in self._subscribers if name.startswith(CHANNEL)]
         return tuple(start[len(head) :] for start in starts if start.startswith(head))
 
-    def send_messages(self) -> None:
-        """Send the queued messages. Hot path."""
-        messages, self._messages = self._messages, []
-        for (kind, channel), group in groupby(messages, itemgetter(0, 1)):
-            subscribers = self._subscribers.get(kind + channel, ())
-            heads = [MESSAGE[kind], channel]
-            patterns = self._patterns.matching(channel) if kind == CHANNEL else []
-            if not patterns:
-                self._send(subscribers, [[*heads, message] for _, _, message in group])
-                continue
-            for _, _, message in group:
-                self._send(subscribers, [[*heads, message]])
-                for pattern, its_subscribers in patterns:
-                    self._send(its_subscribers, [[b"pmessage", pattern, channel, message]])
-
-    def _send(self, subscribers: Iterable[Session], messages: list[list[bytes]]) -> None:
-        """Send messages to some clients; each is encoded once for each protocol."""
+    def _send(self, subscribers: Iterable[Session], arrays: list[bytes]) -> None:
+        """Send messages to some clients. They are RESP without the first byte, which depends on the protocol."""
         encoded = {2: b"", 3: b""}
         for session in tuple(subscribers):
             if session.is_closed:
                 continue
             try:
                 if not encoded[session.protocol]:
-                    arrays = map(encode_command, messages)
-                    pushes = (b">" + array[1:] for array in arrays)
-                    encoded[session.protocol] = b"".join(pushes if session.protocol == 3 else arrays)
+                    encoded[session.protocol] = (b">" if session.protocol == 3 else b"*").join([b"", *arrays])
                 if self._held:
                     self._push(session, encoded[session.protocol])
                 else:

@@ -1,3 +1,4 @@
+# cython: nonecheck=True, annotation_typing=False
 """Estimates what a write, or the commands of a transaction, will add to the keys (commands/base/growth).
 
 Guarantees: nothing is run or changed. Each command is estimated as if the earlier ones had run.
@@ -7,7 +8,6 @@ Leaves to the caller: reserving that memory, or refusing the write (dispatch/lim
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from kvservice.commands.generic.keys import names_database
@@ -65,13 +65,13 @@ class PredictedSizes(StoredSizes):
 
     def __init__(self, databases: Sequence[Database], db: int, in_flight: list[dict[Place, int]]) -> None:
         # in_flight: the newest first.
-        super().__init__(databases[db])
+        self.db = databases[db]
         self.databases = databases
         self.own: dict[Place, int] = {}
         self.are_databases_mixed = False
         """Whether a command has taken keys to another database. A name then stands for its largest value in any."""
         self.has_looked_inside = False
-        self._layers = (self.own, *in_flight)
+        self._layers = [self.own, *in_flight]
         self._added_bytes = 0
 
     def __call__(self, key: bytes, /) -> int:
@@ -108,7 +108,8 @@ class PredictedSizes(StoredSizes):
         for key, size in sizes.items():
             more += size - self._size_in(db, key)
             self.own[db.index, key] = size
-        more = max(0, more)
+        if more <= 0:
+            return 0
         self._added_bytes += more
         return more
 
@@ -123,25 +124,30 @@ def estimate_growth(sizes: PredictedSizes, commands: Sequence[tuple[CommandSpec,
     added = largest = copies = to_string = 0
     is_uncertain = False
     for spec, args in commands:
+        mixes_databases = (spec.crosses_databases or spec.name == "swapdb") and _mixes_databases(spec, args)
         if spec.name == "select":
             sizes.db = sizes.databases[logged_database(args)]
         elif spec.sizes_after is None:
             sizes.resize(_sizes_after_plain_write(spec, args, sizes))
         else:
-            # A command with wrong arguments fails when it runs, and adds nothing.
-            with suppress(RequestError):
+            try:
                 after = spec.sizes_after(args, sizes)
-                more = sizes.resize(after)
-                if _mixes_databases(spec, args):
-                    more = sum(after.values())  # The key of that name in this database stays.
+                copies += spec.deny_oom and len(spec.keys_of(args)) > 1
+            except RequestError:
+                # A command with wrong arguments fails when it runs, and adds nothing.
+                after = {}
+            more = sizes.resize(after)
+            if mixes_databases:
+                more = sum(after.values())  # The key of that name in this database stays.
+            if more:
                 added += more
                 largest = max(largest, more)
                 to_string = max(to_string, more if grows_string(spec) else 0)
-                copies += spec.deny_oom and len(spec.keys_of(args)) > 1
-                is_uncertain |= spec.deny_oom and sizes.has_looked_inside
-        sizes.are_databases_mixed |= _mixes_databases(spec, args)
+            is_uncertain |= spec.deny_oom and sizes.has_looked_inside
+        if mixes_databases:
+            sizes.are_databases_mixed = True
     # Most writes in flight are not recorded. They may enlarge what is copied, or change the elements that were read.
-    return Growth(sizes.own, added, largest, copies, to_string, needs_applied_keys=is_uncertain or copies > 1)
+    return Growth(sizes.own, added, largest, copies, to_string, is_uncertain or copies > 1)
 
 
 def _mixes_databases(spec: CommandSpec, args: Args) -> bool:

@@ -111,8 +111,9 @@ class ReservedMemory:
     @property
     def is_full(self) -> bool:
         """Whether the next write that needs memory has to wait. Hot path."""
-        sure_bytes = max(self._status.maxmemory // ROOM_SHARE, ROOM_BYTES_MIN)
-        return self.size_bytes > sure_bytes and self.size_bytes > self.room_bytes
+        size_bytes = self.size_bytes
+        may_be_full = size_bytes > ROOM_BYTES_MIN and size_bytes > self._status.maxmemory // ROOM_SHARE
+        return may_be_full and size_bytes > self.room_bytes
 
     def refusal(self, growth: Growth, stored_bytes: int = 0) -> OutOfMemory | None:
         """Return the error for a write that is too large regardless of other writes in flight, or None.

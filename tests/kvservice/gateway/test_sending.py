@@ -5,7 +5,7 @@ import json
 import msgspec
 import pytest
 
-from kvservice.dispatch.clients import pubsub, tracking
+from kvservice.dispatch.clients import messages, tracking
 from kvservice.dispatch.forwarding import replies_for_peers
 from kvservice.dispatch.forwarding.forwarded import ReceivedCall, RemoteSession
 from kvservice.errors import RequestError
@@ -123,7 +123,7 @@ def test_failure_to_send_reply_closes_connection_but_entry_is_still_applied(monk
 @pytest.mark.parametrize(
     ("request_bytes", "module", "encoder"),
     [
-        (b"SUBSCRIBE k\r\n", pubsub, "encode_command"),
+        pytest.param(b"SUBSCRIBE k\r\n", messages, "with_string", marks=pytest.mark.uncompiled),
         (b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n", tracking, "encode_resp3"),
     ],
 )

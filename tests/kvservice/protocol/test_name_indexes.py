@@ -46,3 +46,13 @@ def test_pattern_index_returns_matching_patterns_in_insertion_order(patterns, na
     plain = toggled(index, patterns)
     for name in names:
         assert index.matching(name) == [(pattern, value) for pattern, value in plain.items() if matcher(pattern)(name)]
+
+
+def test_cached_matches_follow_every_change_of_the_patterns():
+    index: PatternIndex[int] = PatternIndex()
+    for pattern, value in [(b"a*", 1), (b"*b", 2), (b"a*", 3), (b"a*", None), (b"*b", None)]:
+        if value is None:
+            del index[pattern]
+        else:
+            index[pattern] = value
+        assert [*index.matching_cached(b"ab")] == [*index.matching_cached(b"ab")] == index.matching(b"ab")

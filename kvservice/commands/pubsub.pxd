@@ -1,0 +1,1 @@
+from kvservice.state_machine.context cimport Context
