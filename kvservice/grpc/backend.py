@@ -1,4 +1,4 @@
-"""Connects gRPC calls to dispatch: gives each call a session, runs its commands and builds the response header.
+"""Connects gRPC calls to dispatch: gives each call a session, runs its steps and builds the response header.
 
 Guarantees: a call whose session is closed from outside fails as ABORTED with outcome `unknown`, because its commands
 may still be applied. It never fails as UNAVAILABLE, which retry policies would repeat.
@@ -8,7 +8,7 @@ Leaves to the caller: validating the commands (grpc/commands).
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, CancelledError, current_task
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from math import inf
 from typing import Any, Final, NamedTuple
@@ -22,7 +22,7 @@ from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.grpc.call_batches import Client
 from kvservice.grpc.callers import address_of, is_tls
-from kvservice.grpc.calls import CallContext, Response, UnaryCall
+from kvservice.grpc.calls import CallContext, Gate, Response, UnaryCall, encoded, end_with
 from kvservice.grpc.commands import check_database
 from kvservice.grpc.convert import ReplyDropped, ReplyTooLarge
 from kvservice.grpc.encoding import encode_response
@@ -128,9 +128,34 @@ class Backend:
         caller = Caller(self.machine, self._timers, client, session.forbids is not None, session.due_s, inf)
         steps = declared.steps(request, caller)
         del request  # the declaration may free it
-        return await self.respond(context, declared, caller, steps, next(steps))
+        return await self._respond(context, declared, caller, steps, next(steps))
 
-    async def respond(
+    async def go_on(
+        self,
+        gate: Gate,
+        declared: Declared,
+        caller: Caller,
+        steps: Steps[Fields],
+        step: Step | Answered,
+        on_end: Callable[[str], None],
+        _raw: bytes,
+        context: CallContext,
+    ) -> bytes:
+        """Handle the rest of a call that has begun in a batch. ``on_end`` gets the name of its status code."""
+        try:
+            with self.open_call(context, caller.client.user):
+                response = await self._respond(context, declared, caller, steps, step)
+            message = encoded(gate, context, response)
+        except Exception as exception:
+            error = gate.as_error(declared.method.name, exception)
+        else:
+            on_end("OK")
+            return message
+        on_end(error.grpc_status)
+        await end_with(context, error)
+        raise AssertionError("abort_with_status returned")
+
+    async def _respond(
         self, context: CallContext, declared: Declared, caller: Caller, steps: Steps[Fields], step: Step | Answered
     ) -> Response:
         """Run a declaration from one of its steps on, and encode its response."""

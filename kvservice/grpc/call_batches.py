@@ -1,3 +1,4 @@
+# cython: annotation_typing=False, nonecheck=True
 """Runs the commands of independent gRPC and HTTP calls in batches, without a task or a session for each call.
 
 The commands of one user, database and read mode share a session: the reads one, and the writes another. To dispatch,
@@ -17,6 +18,8 @@ from asyncio import AbstractEventLoop, TimerHandle
 from collections.abc import Callable
 from math import inf
 from typing import Final, NamedTuple
+
+import cython
 
 from kvservice.commands.internal.request_ids import COMMAND_AT, GROWING, ONCE
 from kvservice.commands.internal.txn import TXN, commands_in
@@ -50,13 +53,10 @@ class Client(NamedTuple):
 class Submission:
     """The command of one call. Subclasses receive its result, perhaps while an entry is applied."""
 
-    __slots__ = ("args", "batch", "client", "database", "due_s", "ends_s", "is_cancelled", "is_stale")
-
-    args: Args
-    """The command, which is not empty."""
-
     def __init__(self, client: Client, due_s: float = inf, ends_s: float = inf) -> None:
         self.client = client
+        self.args: Args = ()
+        """The command, which must not be empty."""
         self.database = 0
         self.is_stale: bool | None = None
         """As in ``Session``."""
@@ -123,6 +123,7 @@ class CallBatch(ApiSession):
         self._submitted_index = 0
         self._timer: TimerHandle | None = None
 
+    @cython.locals(each=Submission, due_s=cython.double)
     def open(self, submissions: list[Submission], *, may_write: bool) -> list[Args]:
         """Become the session of some calls, and return their commands. Hot path."""
         user, self.address, self.is_tls = submissions[0].client
@@ -139,8 +140,7 @@ class CallBatch(ApiSession):
         for each in submissions:
             each.batch = self
             commands.append(each.args)
-            if each.due_s < due_s:
-                due_s = each.due_s
+            due_s = min(due_s, each.due_s)
         self.due_s = due_s
         return commands
 
@@ -182,6 +182,7 @@ class CallBatch(ApiSession):
             self._timer = self._loop.call_later(next_s - now_s, self._check_deadlines)
         self.batches.on_answered()
 
+    @cython.locals(each=Submission)
     def deliver(self, replies: list[Reply]) -> None:
         """Give the next calls their replies. Hot path."""
         if self.is_closed:
@@ -329,7 +330,7 @@ class CallBatches:
     def add(self, submission: Submission) -> None:
         """Take a command for the next ``flush``. Hot path."""
         args = submission.args
-        spec = self._sharing.get(args[0]) or self._sharing_wrapper(args)
+        spec = self._sharing_spec(args)
         if spec is None or len(args) >= MANY_ARGUMENTS:
             self._alone.append(submission)
             return
@@ -340,11 +341,13 @@ class CallBatches:
         else:
             group.append(submission)
 
-    def _sharing_wrapper(self, args: Args) -> CommandSpec | None:
-        """Return the spec by which a write with a request id or a Txn is batched; None if it must run alone."""
+    def _sharing_spec(self, args: Args) -> CommandSpec | None:
+        """Return the spec by which a command is batched, also with a request id; None if it must run alone."""
         name = args[0]
+        if (spec := self._sharing.get(name)) is not None:
+            return spec
         if name in (GROWING, ONCE):
-            return self._sharing.get(args[COMMAND_AT]) or self._sharing_wrapper(args[COMMAND_AT:])
+            return self._sharing_spec(args[COMMAND_AT:])
         if name not in (TXN.growing, TXN.writing):
             return None
         for command in commands_in(args):
@@ -397,7 +400,7 @@ class CallBatches:
         # Another node may run the batch, and answers it as a whole.
         together: list[Submission] = []
         for each in group:
-            spec = self._sharing.get(each.args[0]) or self._sharing_wrapper(each.args)
+            spec = self._sharing_spec(each.args)
             (together if spec is not None and spec.is_quick and spec.keys.first else alone).append(each)
         return together
 

@@ -121,7 +121,8 @@ def check_range(asked: kv_pb2.KeyRange, config: Config) -> tuple[bytes, bytes | 
 
 def check_not_empty(request: Message, field: str) -> None:
     """Raise InvalidField if a write request is entirely empty. An empty key is valid if another field is set."""
-    if not request.ByteSize():
+    # Measuring a request takes as long as decoding it.
+    if not getattr(request, field, None) and not request.ByteSize():
         raise InvalidField(field, "is required")
 
 
@@ -129,7 +130,7 @@ def check_keys(keys: list[bytes], config: Config) -> list[bytes]:
     """Return ``keys``, or raise InvalidField if there are none or too many, or one is too long."""
     if not 0 < len(keys) < ARGS_MAX:
         raise InvalidField("keys", f"must have between 1 and {ARGS_MAX - 1} keys, got {len(keys)}")
-    if max(map(len, keys)) > config.key_bytes_max:
+    if (len(keys[0]) if len(keys) == 1 else max(map(len, keys))) > config.key_bytes_max:
         for position, key in enumerate(keys):
             check_key(key, f"keys[{position}]", config)
     return keys
@@ -148,7 +149,7 @@ def check_values(values: list[bytes], field: str, config: Config) -> list[bytes]
     count_max = ARGS_MAX - 8  # leaves room for the command's other arguments
     if not 0 < len(values) <= count_max:
         raise InvalidField(field, f"must have between 1 and {count_max} elements, got {len(values)}")
-    if max(map(len, values)) > config.value_bytes_max:
+    if (len(values[0]) if len(values) == 1 else max(map(len, values))) > config.value_bytes_max:
         for position, value in enumerate(values):
             check_value(value, f"{field}[{position}]", config)
     return values
@@ -175,8 +176,10 @@ def check_duration(duration: Duration, field: str) -> None:
 
 def ttl_ms(ttl: Duration, field: str) -> int:
     """Return a duration in ms, rounded up. Raise InvalidField unless it is well-formed and greater than zero."""
-    check_duration(ttl, field)
-    milliseconds = ttl.seconds * 1000 - (-ttl.nanos // 1_000_000)
+    seconds, nanos = ttl.seconds, ttl.nanos
+    if not (0 <= seconds <= DURATION_SECONDS_MAX and 0 <= nanos <= NANOS_MAX):
+        check_duration(ttl, field)
+    milliseconds = seconds * 1000 - (-nanos // 1_000_000)
     if not 0 < milliseconds <= MS_MAX:
         raise InvalidField(field, f"must be between 1 and {MS_MAX} ms, got {milliseconds} ms")
     return milliseconds
@@ -208,6 +211,8 @@ def lease_number(number: int) -> bytes:
 def expiring(command: list[bytes], request: kv_pb2.SetRequest | kv_pb2.CompareAndSwapRequest) -> list[bytes]:
     """Add a request's ``expiry`` option to a SET command. Raise InvalidField."""
     match request.WhichOneof("expiry"):
+        case None:
+            pass
         case "ttl":
             return [*command, b"PX", b"%d" % ttl_ms(request.ttl, "ttl")]
         case "expire_at":
@@ -228,6 +233,8 @@ def succeeded(reply: Reply) -> Reply:
 
 def integer_of(reply: Reply) -> int:
     """Return an integer reply, or raise the error of an error reply."""
+    if type(reply) is int:
+        return reply
     number = succeeded(reply)
     assert isinstance(number, int), f"an integer was due, not {number!r}"
     return number
@@ -235,6 +242,8 @@ def integer_of(reply: Reply) -> int:
 
 def list_of(reply: Reply) -> list[Any]:
     """Return the elements of an array reply (none for a null), or raise the error of an error reply."""
+    if type(reply) is list:
+        return reply
     elements = succeeded(reply)
     if elements is None or isinstance(elements, NullArray):
         return []
@@ -244,6 +253,8 @@ def list_of(reply: Reply) -> list[Any]:
 
 def bytes_of(reply: Reply) -> bytes | None:
     """Return a string or null reply, or raise the error of an error reply."""
+    if type(reply) is bytes:
+        return reply
     text = succeeded(reply)
     assert text is None or isinstance(text, bytes), f"a string was due, not {text!r}"
     return text

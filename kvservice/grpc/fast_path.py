@@ -1,3 +1,4 @@
+# cython: annotation_typing=False, nonecheck=True
 """Runs the calls of the compiled server in batches (grpc/call_batches), from their declarations (grpc/steps).
 
 Order: check that the call is short, that its connection's credentials are cached, and the limits on calls and request
@@ -18,7 +19,9 @@ from math import inf
 from time import perf_counter_ns
 from typing import Final
 
+import cython
 import grpc
+from google.protobuf.message_factory import GetMessageClass
 
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.limits.backpressure import SHORT_REQUEST_BYTES
@@ -27,13 +30,14 @@ from kvservice.errors import RedanError
 from kvservice.grpc.backend import Answered, Backend, Declared
 from kvservice.grpc.call_batches import CallBatches, Client
 from kvservice.grpc.callers import address_in, user_of
-from kvservice.grpc.calls import CallContext, Decoder, Gate, encoded, end_with
+from kvservice.grpc.calls import Decoder, Gate
 from kvservice.grpc.cluster_ids import check_cluster
 from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.encoding import LONG_BYTES
 from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, ending_of, text_of
 from kvservice.grpc.front_server import FrontServer, Method
-from kvservice.grpc.session import Step, Steps, start_timeout
+from kvservice.grpc.generators import resume
+from kvservice.grpc.session import Step, start_timeout
 from kvservice.grpc.steps import Caller, Fields
 from kvservice.grpc.unsent import ITERATION_BYTES, SHORT_BYTES_MAX
 from kvservice.protocol.reply import Reply
@@ -44,9 +48,7 @@ REQUEST_BYTES_MAX: Final = 16 * 1024
 
 
 class BatchedMethod:
-    """A declared method, and its calls that have succeeded and are not in the metrics yet."""
-
-    __slots__ = ("declare", "declared", "decoder", "encode", "stats", "succeeded")
+    """A declared method, and its calls that have begun or succeeded, and are not in the metrics yet."""
 
     def __init__(self, gate: Gate, declared: Declared) -> None:
         self.declared = declared
@@ -54,13 +56,12 @@ class BatchedMethod:
         self.encode = declared.layout.encode
         self.decoder = Decoder(declared.method.input_type)
         self.stats = gate.stats_of(declared.method)
-        self.succeeded = 0
+        self.parse = GetMessageClass(declared.method.input_type).FromString
+        self.begun = self.succeeded = 0
 
 
 class Credentials:
     """What was found out about the calls of a connection that have one `authorization` header."""
-
-    __slots__ = ("client", "is_restricted", "rules")
 
     def __init__(self, client: Client, rules: object, *, is_restricted: bool) -> None:
         self.client = client
@@ -72,44 +73,36 @@ class Credentials:
 class BatchedCall(Caller):
     """A call that runs without a task."""
 
-    __slots__ = (
-        "_call",
-        "_decoded_bytes",
-        "_fast_path",
-        "_is_counted",
-        "_method",
-        "_size_bytes",
-        "_started_ns",
-        "_steps",
-    )
-
-    _steps: Steps[Fields]
-
     def begin(self, fast_path: FastPath, call: Call, method: BatchedMethod, started_ns: int) -> bool:
         """Run the declaration up to its first command. Return False if the servicer has to. Hot path."""
-        raw, gate = call.request, fast_path.gate
-        size_bytes, decoded_bytes = len(raw), 0
+        raw = call.request
+        size_bytes = len(raw)
+        if size_bytes > REQUEST_BYTES_MAX:
+            return False
+        self._decoded_bytes = 0
         try:
-            if size_bytes > SHORT_REQUEST_BYTES:
-                decoded_bytes = method.decoder.memory_of(raw, gate.requests.decoded.fields_max)
-                if gate.requests.decoded.must_wait(decoded_bytes):
-                    return False
-            steps = method.declare(method.decoder.decode(raw), self)
+            steps = method.declare(method.parse(raw), self)
             step = next(steps)
-            if callable(step):
+            if callable(step) or (size_bytes > SHORT_REQUEST_BYTES and not self._reserve(fast_path.gate, method, raw)):
                 return False
-            gate.requests.take(size_bytes)
         except Exception:
             # The servicer meets the same error, and reports it.
             return False
         self.args, self._steps = step, steps
         self._fast_path, self._call, self._method, self._started_ns = fast_path, call, method, started_ns
-        self._size_bytes, self._decoded_bytes, self._is_counted = size_bytes, decoded_bytes, True
-        if decoded_bytes:
-            gate.requests.decoded.size_bytes += decoded_bytes
-        gate.running += 1
-        method.stats.running += 1
+        self._size_bytes, self._is_counted = size_bytes, True
+        fast_path.count_begun(method, 0 if size_bytes > SHORT_REQUEST_BYTES else size_bytes)
         call.on_closed = self.cancel
+        return True
+
+    def _reserve(self, gate: Gate, method: BatchedMethod, raw: bytes) -> bool:
+        """Reserve the memory of a request that is not short; return False if it has to wait. Raise Overloaded."""
+        decoded = gate.requests.decoded
+        self._decoded_bytes = method.decoder.memory_of(raw, decoded.fields_max)
+        if decoded.must_wait(self._decoded_bytes):
+            return False
+        gate.requests.take(len(raw))
+        decoded.size_bytes += self._decoded_bytes
         return True
 
     def answer(self, reply: Reply, index: int) -> None:
@@ -124,18 +117,18 @@ class BatchedCall(Caller):
             self._go_on_in_task(Answered(reply))
             return
         try:
-            step = self._steps.send(reply)
-        except StopIteration as end:
-            self._respond(end.value)
+            step = resume(self._steps, reply)
         except Exception as exception:
             self.fail(fast_path.gate.as_error(self._method.declared.method.name, exception))
+            return
+        if isinstance(step, dict):
+            self._respond(step)
+        elif callable(step):
+            self._go_on_in_task(step)
         else:
-            if callable(step):
-                self._go_on_in_task(step)
-            else:
-                self.args = step
-                fast_path.batches.add(self)
-                fast_path.batches.flush_soon()
+            self.args = step
+            fast_path.batches.add(self)
+            fast_path.batches.flush_soon()
 
     def _respond(self, fields: Fields) -> None:
         fast_path = self._fast_path
@@ -148,7 +141,7 @@ class BatchedCall(Caller):
             self.fail(ReplyTooLarge(len(message), fast_path.message_bytes_max))
         elif self._call.answer(message):
             self._release()
-            fast_path.count_success(self._method, self._started_ns)
+            fast_path.count_success(self._method, self._size_bytes, self._started_ns)
         else:
             self._end("CANCELLED" if self._call.is_cancelled else ReplyTooLarge.grpc_status)
 
@@ -164,43 +157,27 @@ class BatchedCall(Caller):
 
     def cancel(self) -> None:
         """Forget a call whose client has gone."""
-        super().cancel()
+        Caller.cancel(self)
         self._end("CANCELLED")
 
     def _release(self) -> None:
         self._is_counted = False
         self._call.on_closed = None
-        gate = self._fast_path.gate
-        gate.running -= 1
-        gate.requests.size_bytes -= self._size_bytes
         if self._decoded_bytes:
-            gate.requests.decoded.give_back(self._decoded_bytes)
+            self._fast_path.gate.requests.decoded.give_back(self._decoded_bytes)
 
     def _end(self, code: str, _task: object = None) -> None:
         if self._is_counted:
             self._release()
+            self._fast_path.gate.running -= 1
+            self._fast_path.gate.requests.give_back(self._size_bytes)
             self._method.stats.ended(code, self._started_ns)
             # The declaration refers to this object.
             self._steps.close()
 
     def _go_on_in_task(self, step: Step | Answered) -> None:
         fast_path, declared = self._fast_path, self._method.declared
-        backend = fast_path.backend
-
-        async def handle(_raw: bytes, context: CallContext) -> bytes:
-            try:
-                with backend.open_call(context, self.client.user):
-                    response = await backend.respond(context, declared, self, self._steps, step)
-                message = encoded(fast_path.gate, context, response)
-            except Exception as exception:
-                error = fast_path.gate.as_error(declared.method.name, exception)
-            else:
-                self._end("OK")
-                return message
-            self._end(error.grpc_status)
-            await end_with(context, error)
-            raise AssertionError("abort_with_status returned")
-
+        handle = partial(fast_path.backend.go_on, fast_path.gate, declared, self, self._steps, step, self._end)
         method = Method(self._call.method.path, grpc.unary_unary_rpc_method_handler(handle))
         task = fast_path.server.start_task(self._call, method, self.ends_s - self._timers.now())
         task.add_done_callback(partial(self._end, "CANCELLED"))
@@ -236,26 +213,29 @@ class FastPath:
         self._header = b""
         self._header_index = -1
         """The index for which ``_header`` was encoded while the current batch is answered."""
+        self._begun: list[BatchedMethod] = []
+        self._begun_bytes = self._succeeded_bytes = 0
         self._succeeded: list[BatchedMethod] = []
         self._succeeded_since_ns = 0
         """The methods with successes that are not in the metrics yet, and when all those calls began."""
 
+    @cython.locals(method=BatchedMethod, credentials=Credentials, batched=BatchedCall)
+    @cython.locals(room=cython.Py_ssize_t, now_s=cython.double, seconds=cython.double)
     def take(self, calls: list[Call]) -> list[Call]:
         """Start the calls that can run in batches, and return all others. Hot path."""
         gate, config, machine, timers = self.gate, self.backend.config, self.backend.machine, self._timers
         rules = (config.requirepass, config.protected_mode, self.backend.this_node.permissions.version)
         if rules != self._rules:
             self._rules = rules
-        rules, calls_max = self._rules, config.maxclients
+        rules, room = self._rules, config.maxclients - gate.running
         self.message_bytes_max = config.grpc_max_message_bytes
         started_ns, now_s = perf_counter_ns(), timers.now()
         others: list[Call] = []
-        add = self.batches.add
         self._is_taking = True
         try:
             for call in calls:
                 method, credentials = call.method.batched, call.credentials
-                if method is None or call.is_limited or len(call.request) > REQUEST_BYTES_MAX:
+                if method is None or call.is_limited:
                     others.append(call)
                     continue
                 if credentials is None or credentials.rules is not rules:
@@ -268,11 +248,13 @@ class FastPath:
                 batched = BatchedCall(
                     machine, timers, credentials.client, credentials.is_restricted, due_s, now_s + seconds
                 )
-                if seconds and gate.running < calls_max and batched.begin(self, call, method, started_ns):
-                    add(batched)
+                if seconds and room > 0 and batched.begin(self, call, method, started_ns):
+                    room -= 1
+                    self.batches.add(batched)
                 else:
                     others.append(call)
         finally:
+            self._record_begun()
             self.batches.flush()
             self._is_taking = False
         return others
@@ -298,7 +280,23 @@ class FastPath:
             self._header_index, self._header = index, self.backend.encoded_header(index)
         return self._header
 
-    def count_success(self, method: BatchedMethod, started_ns: int) -> None:
+    def count_begun(self, method: BatchedMethod, size_bytes: int) -> None:
+        """Count a call of this poll, and the bytes of its request that are not reserved yet. Hot path."""
+        if not method.begun:
+            self._begun.append(method)
+        method.begun += 1
+        self._begun_bytes += size_bytes
+
+    def _record_begun(self) -> None:
+        for method in self._begun:
+            self.gate.running += method.begun
+            method.stats.running += method.begun
+            method.begun = 0
+        self._begun.clear()
+        self.gate.requests.size_bytes += self._begun_bytes
+        self._begun_bytes = 0
+
+    def count_success(self, method: BatchedMethod, size_bytes: int, started_ns: int) -> None:
         """Count a call, together with those that began and end at the same time. Hot path."""
         if started_ns != self._succeeded_since_ns:
             self._record_successes()
@@ -306,12 +304,18 @@ class FastPath:
         if not method.succeeded:
             self._succeeded.append(method)
         method.succeeded += 1
+        self._succeeded_bytes += size_bytes
 
     def _record_successes(self) -> None:
+        if not self._succeeded:
+            return
         for method in self._succeeded:
+            self.gate.running -= method.succeeded
             method.stats.ended("OK", self._succeeded_since_ns, method.succeeded)
             method.succeeded = 0
         self._succeeded.clear()
+        self.gate.requests.size_bytes -= self._succeeded_bytes
+        self._succeeded_bytes = 0
 
     def _answered(self) -> None:
         self._header_index = -1

@@ -16,5 +16,8 @@ def count_fields(message: bytes, layout: _Layout, count_max: int) -> tuple[int, 
     Counting stops above ``count_max``.
     """
 
+def strings_in(message: bytes, number: int) -> list[bytes]:
+    """Return the values of one repeated field of strings or messages. Raise ValueError."""
+
 def count_json_values(text: bytearray) -> int:
     """Return one more than the number of commas outside strings."""

@@ -36,6 +36,26 @@ cdef inline uint64_t _varint(Scan *scan, const uint8_t *end) except? 0xFFFFFFFFF
     raise ValueError("malformed number")
 
 
+cdef Py_ssize_t _content_size(Scan *scan, const uint8_t *end, int kind, Py_ssize_t *groups) except -1:
+    """Read on after a tag to the field's content, and return its size. A varint is skipped."""
+    cdef uint64_t size = 0
+    if kind == WITH_LENGTH:
+        size = _varint(scan, end)
+    elif kind == VARINT:
+        _varint(scan, end)
+    elif kind == FIXED_64 or kind == FIXED_32:
+        size = 8 if kind == FIXED_64 else 4
+    elif kind == GROUP_START:
+        groups[0] += 1
+    elif kind == GROUP_END and groups[0]:
+        groups[0] -= 1
+    else:
+        raise ValueError("unknown wire type")
+    if size > <uint64_t>(end - scan.at):
+        raise ValueError("truncated field")
+    return size
+
+
 cdef uint64_t _count(Scan *scan, const uint8_t *end, dict layout) except? 0xFFFFFFFFFFFFFFFF:
     cdef uint64_t tag = 0, size
     cdef Py_ssize_t groups = 0
@@ -45,21 +65,7 @@ cdef uint64_t _count(Scan *scan, const uint8_t *end, dict layout) except? 0xFFFF
         tag = _varint(scan, end)
         kind = tag & 7
         scan.count += 1
-        size = 0
-        if kind == WITH_LENGTH:
-            size = _varint(scan, end)
-        elif kind == VARINT:
-            _varint(scan, end)
-        elif kind == FIXED_64 or kind == FIXED_32:
-            size = 8 if kind == FIXED_64 else 4
-        elif kind == GROUP_START:
-            groups += 1
-        elif kind == GROUP_END and groups:
-            groups -= 1
-        else:
-            raise ValueError("unknown wire type")
-        if size > <uint64_t>(end - scan.at):
-            raise ValueError("truncated field")
+        size = _content_size(scan, end, kind, &groups)
         field_end = scan.at + size
         if kind == WITH_LENGTH and not groups and len(layout) and (tag >> 3) in layout:
             inner = layout[tag >> 3]
@@ -87,6 +93,22 @@ def count_fields(bytes message not None, dict layout not None, Py_ssize_t count_
     cdef Scan scan = Scan(<const uint8_t *>PyBytes_AS_STRING(message), 0, count_max)
     number = _count(&scan, scan.at + len(message), layout)
     return scan.count, number
+
+
+def strings_in(bytes message not None, uint64_t number):
+    """Return the values of one repeated field of strings or messages. Raise ValueError."""
+    cdef Scan scan = Scan(<const uint8_t *>PyBytes_AS_STRING(message), 0, 0)
+    cdef const uint8_t *end = scan.at + len(message)
+    cdef Py_ssize_t groups = 0
+    cdef uint64_t tag, size
+    cdef list found = []
+    while scan.at < end:
+        tag = _varint(&scan, end)
+        size = _content_size(&scan, end, tag & 7, &groups)
+        if tag == number << 3 | WITH_LENGTH and not groups:
+            found.append((<const char *>scan.at)[:size])
+        scan.at += size
+    return found
 
 
 def count_json_values(bytearray text not None):

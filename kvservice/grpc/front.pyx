@@ -31,6 +31,7 @@ from zlib import MAX_WBITS, decompressobj
 from zlib import error as ZlibError
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.mem cimport PyMem_Calloc, PyMem_Free, PyMem_Malloc, PyMem_Realloc
 from libc.errno cimport errno
 from libc.math cimport INFINITY
 from libc.stdint cimport int32_t, uint8_t, uint32_t
@@ -105,6 +106,24 @@ cdef Py_ssize_t SHORT_REQUEST_BYTES = backpressure.SHORT_REQUEST_BYTES
 cdef char[READ_BYTES] _received
 cdef nghttp2_session_callbacks* _callbacks
 cdef nghttp2_option* _option
+cdef nghttp2_mem _memory
+
+
+# nghttp2 allocates a dozen small blocks for each call, at which Python's allocator is faster. It runs with the GIL.
+cdef void* _allocate(size_t size, void* _unused) noexcept:
+    return PyMem_Malloc(size)
+
+
+cdef void* _allocate_zeros(size_t count, size_t size, void* _unused) noexcept:
+    return PyMem_Calloc(count, size)
+
+
+cdef void* _reallocate(void* block, size_t size, void* _unused) noexcept:
+    return PyMem_Realloc(block, size)
+
+
+cdef void _release(void* block, void* _unused) noexcept:
+    PyMem_Free(block)
 
 
 cdef class Connection:
@@ -542,7 +561,7 @@ cdef class Front:
         connection._calls, connection._last_input_tick, connection._slice = set(), self._tick, SLICE_BYTES
         event.events, event.data.ptr = EPOLLIN, <void*>connection
         if (
-            nghttp2_session_server_new2(&connection._session, _callbacks, <void*>connection, _option)
+            nghttp2_session_server_new3(&connection._session, _callbacks, <void*>connection, _option, &_memory)
             or epoll_ctl(self._epoll, EPOLL_CTL_ADD, connection._descriptor, &event) < 0
         ):
             connected.close()
@@ -674,6 +693,7 @@ cdef class Front:
 include "front_calls.pxi"
 
 
+_memory.malloc, _memory.calloc, _memory.realloc, _memory.free = _allocate, _allocate_zeros, _reallocate, _release
 nghttp2_option_new(&_option)
 # The flow-control window reopens when a servicer has taken the bytes, not when they arrive.
 nghttp2_option_set_no_auto_window_update(_option, 1)

@@ -1,6 +1,6 @@
 """A gRPC server on the compiled front, with the interface of grpc.aio's server, so that the same servicers run on both.
 
-Every call that the fast path does not handle runs its servicer in a task, as with grpc.aio.
+Every call that the fast path does not take runs its servicer in a task, as with grpc.aio.
 
 Guarantees: deadlines, cancellation and status behave as with grpc.aio. A connection over the limit displaces the
 oldest unauthenticated one, and is closed immediately if there is none.
@@ -83,6 +83,8 @@ class FrontServer:
         self.front.on_stalled = lambda address, size: log.warning(Event.CLIENT_TOO_SLOW, address=address, bytes=size)
         self.take_fast_path: Callable[[list[Call]], list[Call]] | None = None
         """Optional fast path: receives the ready calls of a poll and returns those that need their servicers."""
+        self.end_batches: Callable[[], None] = lambda: None
+        """Ends the calls that it has taken and not answered."""
         self._connections_max = connections_max
         self._unauthenticated = unauthenticated
         self._is_expiry_due = False
@@ -178,6 +180,7 @@ class FrontServer:
         self.front.refuse_new_calls()
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=grace)
+        self.end_batches()
         running = [*self._tasks]
         for task in running:
             task.cancel()

@@ -99,14 +99,14 @@ class KeyValueService:
 
     def set(self, request: kv_pb2.SetRequest, caller: Caller) -> Steps[Fields]:
         """SET."""
-        key = check_key(request.key, "key", self._config)
-        if not key:
+        if not (key := request.key):
             check_not_empty(request, "key")
-        args = [b"SET", key, check_value(request.value, "value", self._config)]
+        args = [b"SET", check_key(key, "key", self._config), check_value(request.value, "value", self._config)]
         condition = request.condition
         if condition not in SET_CONDITIONS:
             raise InvalidField("condition", f"{condition} is not known to this node")
-        args = expiring(args + SET_CONDITIONS[condition], request)
+        args += SET_CONDITIONS[condition]
+        args = expiring(args, request)
         if caller.is_restricted and request.lease_id:
             yield partial(check_attach, self._backend, request)
         returns_previous = request.return_previous

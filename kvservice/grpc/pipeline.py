@@ -22,6 +22,7 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import repeat
 from typing import Any, Final, cast
 
 import grpc
@@ -31,6 +32,7 @@ from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Decoder, Gate, send_headers
 from kvservice.grpc.commands import check_database, known, refusals
 from kvservice.grpc.encoding import BATCH, LONG_BYTES, encode_short_values, encode_values
+from kvservice.grpc.field_counts import strings_in
 from kvservice.grpc.front_context import FrontContext
 from kvservice.grpc.pipeline_order import PipelineOrder, Refused, with_checks
 from kvservice.grpc.request_ids import age_ms_of
@@ -57,6 +59,9 @@ CHECK_SECONDS: Final = 0.5
 """How long the response to resent reads waits for the next batch. A client may send none until it has the response."""
 
 _DECODER: Final = Decoder(kv_pb2.DESCRIPTOR.message_types_by_name["PipelineRequest"])
+_COMMANDS: Final = kv_pb2.PipelineRequest.COMMANDS_FIELD_NUMBER
+_ARGS: Final = kv_pb2.Command.ARGS_FIELD_NUMBER
+_REQUEST_ID: Final = kv_pb2.Command.REQUEST_ID_FIELD_NUMBER
 
 
 @dataclass(slots=True)
@@ -241,7 +246,7 @@ class Pipeline:
         database = check_database(request.database, self._backend.machine)
         refused = refusals(commands, size_bytes, config, self._backend.table)
         age_ms = age_ms_of(request)
-        wrong = {position for position, _error in refused}
+        wrong = {position for position, _error in refused} if refused else ()
         if any(request_ids):
             for at, request_id in enumerate(request_ids):
                 if at not in wrong:
@@ -376,9 +381,11 @@ def _read_batch(raw: bytes) -> tuple[kv_pb2.PipelineRequest, list[Args], list[st
     """Decode a batch into the request, its commands and their request ids (may be empty). Raise NotAMessage."""
     request: kv_pb2.PipelineRequest = _DECODER.decode(raw)
     _check_count(len(request.commands))
-    # Make a list, because every iteration over ``request.commands`` creates the message objects again.
-    messages = list(request.commands)
-    return request, [message.args[:] for message in messages], [message.request_id for message in messages]
+    # The generated classes would make two more objects for each command, which takes five times as long.
+    messages = strings_in(raw, _COMMANDS)
+    commands: list[Args] = [strings_in(message, _ARGS) for message in messages]
+    has_ids = any(map(strings_in, messages, repeat(_REQUEST_ID)))
+    return request, commands, [message.request_id for message in request.commands] if has_ids else []
 
 
 def _check_count(count: int) -> None:

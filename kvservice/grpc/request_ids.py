@@ -102,4 +102,4 @@ def once(
     logged_id = owner + encoded if retry is None else retry.logged_id(owner + encoded)
     if spec.blocking is not None and spec.blocking.may_wait(command):
         return blocked_request_ids.wrapped(logged_id, spec, command)
-    return wrapped(table, logged_id, command)
+    return wrapped(table, logged_id, command, spec)

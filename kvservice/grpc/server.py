@@ -251,7 +251,7 @@ class ApiServer:
             self._connections,
             asyncio.get_running_loop(),
         )
-        server.take_fast_path = self._fast_path.take
+        server.take_fast_path, server.end_batches = self._fast_path.take, self._fast_path.batches.end_all
         server.front.hold = self._this_node.buffers.hold
         server.front.may_read, server.front.on_resumed = self.gate.requests.may_read, self.gate.requests.expect
         server.front.on_ended = self._backpressure.forget

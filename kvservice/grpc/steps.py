@@ -1,3 +1,4 @@
+# cython: annotation_typing=False, nonecheck=True
 """How a call of KVService is declared: as a generator that turns its request into commands, and replies into fields.
 
     def length(self, request: kv_pb2.ListLengthRequest, caller: Caller) -> Steps[Fields]:
@@ -61,8 +62,6 @@ class Read(Protocol):
 class Caller(Submission):
     """What a declaration knows of its call. Its commands run in the database and read mode that were chosen last."""
 
-    __slots__ = ("_machine", "_timers", "index", "is_restricted")
-
     def __init__(
         self, machine: Machine, timers: Timers, client: Client, is_restricted: bool, due_s: float, ends_s: float
     ) -> None:
@@ -92,7 +91,8 @@ class Caller(Submission):
 
     def wrapped(self, request: Identified, args: Args) -> Args:
         """Return a write with the request's id and age. Raise InvalidField, RequestIdExpired."""
-        age_ms, request_id = age_ms_of(request), request.request_id
+        age_ms = age_ms_of(request) if request.HasField("request_age") else 0
+        request_id = request.request_id
         if not request_id:
             return args
         retry = retry_of(age_ms, self.due_s, self._timers, self._machine) if age_ms else None

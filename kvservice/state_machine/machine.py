@@ -24,6 +24,7 @@ from kvservice.protocol.long_reply import LongReply, RepliesInside, of_transacti
 from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import groups_of, logged_database
 from kvservice.protocol.reply import OK, ErrorReply, Reply
+from kvservice.protocol.reply_size import SHARED_BYTES_MIN, size_of
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, are_alike, leaf
 from kvservice.state_machine.behaviour_levels import DEFECT_SAYS_PARTLY_APPLIED, MISSING_DATABASE_STOPS_NODE
 from kvservice.state_machine.call_modes import DRAFT, NESTED, SLICED, TOP_LEVEL, WALK, Meter, Mode, Specs, Timing
@@ -385,6 +386,8 @@ class Machine:
                 if type(reply) in SHORT_TYPES:
                     if spec.is_write:
                         written.append(reply)
+                elif type(reply) is bytes and not spec.is_write and (size := size_of(reply)) < SHARED_BYTES_MIN:
+                    budget.left -= size
                 # A LongReply is charged to the client piece by piece, as it is produced.
                 elif mode is TOP_LEVEL or type(reply) is not LongReply:
                     reply = self._within_budget(spec, args, reply)

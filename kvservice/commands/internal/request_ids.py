@@ -43,11 +43,10 @@ COMMAND_AT: Final = 2
 command = CommandGroup()
 
 
-def wrapped(table: CommandTable, request_id: bytes, command: Args) -> Args:
-    """Wrap a valid ``command`` so that it runs once for a request id."""
-    spec = table.spec_for(command)
-    inside = [] if spec.inside is None else spec.inside(command)
-    if spec.is_script or any(table.spec_for(each).reads_node_state for each in inside):
+def wrapped(table: CommandTable, request_id: bytes, command: Args, spec: CommandSpec | None = None) -> Args:
+    """Wrap a valid ``command`` so that it runs once for a request id. ``spec`` is its own, if the caller has it."""
+    spec = spec or table.spec_for(command)
+    if spec.is_script or (spec.inside and any(table.spec_for(each).reads_node_state for each in spec.inside(command))):
         return [_NAMES.scripted, request_id, *command]
     return [GROWING if spec.deny_oom else ONCE, request_id, *command]
 

@@ -19,6 +19,7 @@ from weakref import WeakKeyDictionary
 
 from kvservice.commands.base.growth import Extending
 from kvservice.commands.internal.request_ids import COMMAND_AT, GROWING, ONCE
+from kvservice.commands.internal.txn import TXN, commands_in
 from kvservice.dispatch.admission.entry_sizes import CARRIED_BYTES_MAX
 from kvservice.dispatch.admission.plain_commands import is_allowed_at, is_plain, why_not_batched
 from kvservice.dispatch.admission.replica_redirects import is_for_master
@@ -92,6 +93,7 @@ class Shortcuts:
             for spec in wrappers
         }
         """By name, the spec of the wrapper around a command that is not quick, and around one that is."""
+        self._txns = {name: self._table.spec_for([name, b"0"]) for name in (TXN.writing, TXN.growing)}
 
     # -- the node -----------------------------------------------------------------------------------------------------
 
@@ -159,6 +161,10 @@ class Shortcuts:
                 command = args[COMMAND_AT:]
                 if (inner := plain.get(command[0])) is not None:
                     spec = self._with_request_id[args[0]][inner.is_quick]
+                elif not is_restricted and (inner := self._plain_txn(command)) is not None:
+                    spec = self._with_request_id[args[0]][False]
+            elif spec is None and session.is_trusted and not is_restricted:
+                spec = inner = self._plain_txn(args)
             if spec is None or inner is None or not inner.arity_min <= len(command) <= inner.fast_path_args_max:
                 break
             if spec.is_write and not takes_writes and not (takes_writes := self.take_writes()):
@@ -175,8 +181,20 @@ class Shortcuts:
         first = commands[0]
         if not are_alike(commands) or max(map(len, chain.from_iterable(commands))) * len(first) > self._short_bytes:
             return False
-        is_wrapped = first[0] in self._with_request_id and len(first) > COMMAND_AT
-        return not is_wrapped or len(set(map(_WRAPPED_NAME, commands))) == 1
+        if first[0] not in self._with_request_id or len(first) <= COMMAND_AT:
+            return first[0] not in self._txns
+        return first[COMMAND_AT] not in self._txns and len(set(map(_WRAPPED_NAME, commands))) == 1
+
+    def _plain_txn(self, args: Args) -> CommandSpec | None:
+        """Return the spec of a command if it is a Txn that may write, and has only plain commands on keys."""
+        spec = self._txns.get(args[0])
+        if spec is None or len(args) > spec.fast_path_args_max:
+            return None
+        for command in commands_in(args):
+            inner = self._plain.get(command[0])
+            if inner is None or not (inner.keys.first and inner.arity_min <= len(command) <= inner.arity_max):
+                return None
+        return spec
 
     def admitted_in_transaction(self, session: Session, inside: Sequence[Args]) -> list[CommandSpec] | None:
         """Return the specs of commands between MULTI and EXEC if all are plain and allowed, or None. Hot path."""

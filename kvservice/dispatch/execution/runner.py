@@ -192,7 +192,7 @@ class Runner:
     def read_alike(self, session: Session, spec: CommandSpec, commands: list[Args], arrived_ns: int) -> list[Reply]:
         """Like ``read_call``, without creating a ``Call``, for commands of one name and length. Hot path."""
         count = len(commands)
-        if self._is_observed or (count > 1 and not spec.is_quick):
+        if self._is_observed or (count > 1 and not _is_timed_together(session, spec)):
             return self.read_call(Call(session, session.db, [spec] * count, commands, arrived_ns, spec))
         self.machine.begin_read(0 if self._is_stale(session) else self.wall_clock_ms())
         session.read_at_index = self.machine.finished_index
@@ -435,7 +435,9 @@ class Runner:
         if call.session.is_batch and call.has_writes:
             # Each call has a budget of its own. Reads share one, because those that it refuses are run again.
             self.machine.replies.left *= len(call.commands)
-        if len(call.commands) > 1 and (spec is None or not spec.is_quick or self.meter.times_each):
+        if len(call.commands) > 1 and (
+            spec is None or not _is_timed_together(call.session, spec) or self.meter.times_each
+        ):
             replies = self._run_one_by_one(call)
         else:
             timing = (call.session, call.arrived_ns, perf_counter_ns())
@@ -500,3 +502,8 @@ class Runner:
     def _note_use(self, call: Call) -> None:
         if self.touch is not None:
             self.touch(call)
+
+
+def _is_timed_together(session: Session, spec: CommandSpec) -> bool:
+    """Return whether several calls of a command run as one. In a batch, a read such as HMGET has few arguments."""
+    return spec.is_quick or (session.is_batch and not spec.is_write and "fast" in spec.flags)

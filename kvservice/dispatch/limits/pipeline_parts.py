@@ -27,13 +27,15 @@ from typing import Final
 
 from kvservice.commands.internal import request_ids
 from kvservice.protocol.pipeline_part import PipelinePart
-from kvservice.protocol.session import Session
+from kvservice.protocol.session import Kind, Session
 from kvservice.protocol.table import NAME_OF, Args, CommandSpec, CommandTable
 from persistence.wal_stats import WalStats
 
 FIRST_QUICK: Final = 256
 """About as many short commands as Redis reads from a client at once."""
 FIRST_OTHERS: Final = 16
+UNCOUNTED_QUICK: Final = FIRST_QUICK // 4
+"""Counting costs as much as running ten quick commands."""
 PART_NS: Final = 5_000_000
 """How long the commands of a part run if commits take no time."""
 COMMITS_PER_PART: Final = 2
@@ -85,6 +87,7 @@ class PipelineParts:
         self._wal_stats = wal_stats
         self._unknown = table.by_name[b"PING"]
         """Stands for the commands that admission is going to refuse by their names."""
+        self._quick_names = frozenset(name for name, spec in table.by_name.items() if spec.is_data and spec.is_quick)
         self._round_trip_ns = 0
         self._majority_sync_ns = PART_NS_MAX
         self._syncs_seen = 0
@@ -111,6 +114,11 @@ class PipelineParts:
             part.work_before_ns = session.work_ns
             part.is_full = False
         return part
+
+    def is_short_message(self, session: Session, part: PipelinePart, commands: list[Args]) -> bool:
+        """Return whether a batch of a gRPC stream is so small a fraction of a part that it is not counted. Hot path."""
+        is_few = session.kind is Kind.CALL and len(commands) <= UNCOUNTED_QUICK and not part.shares
+        return is_few and self._quick_names.issuperset(map(NAME_OF, commands))
 
     def specs_of(self, session: Session, commands: list[Args]) -> list[CommandSpec]:
         """Return the spec by which each command is estimated, before it is admitted."""

@@ -8,8 +8,9 @@ from google.protobuf.message import DecodeError
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvservice.grpc.field_counts import count_fields, count_json_values, layout_of
+from kvservice.grpc.field_counts import count_fields, count_json_values, layout_of, strings_in
 from redan.kv.v1 import kv_pb2
+from replication.protobuf_fields import varint
 
 LAYOUT = layout_of(kv_pb2.PipelineRequest.DESCRIPTOR)
 PIECES = [b"\x1a\x00", b"\x1a\x02", b"\x1a\x04", b"\x0a\x00", b"\x08\x01", b"\x7b", b"\x7c", b"\x7d1234", b"\x80"]
@@ -59,3 +60,15 @@ def test_malformed_request_is_not_counted(message):
 @given(texts=st.lists(st.text('a,"\\é'), min_size=1))
 def test_commas_inside_json_strings_are_not_counted(texts):
     assert count_json_values(bytearray(json.dumps({"command": texts}).encode())) == len(texts)
+
+
+UNKNOWN_FIELDS = [b"", b"\x18\x01", b"\x7d1234", b"\x7912345678", b"\x7b\x1a\x01x\x0a\x01y\x7c", b"\xfa\x01\x01z"]
+"""Also one of the right number with another wire type, and a group that contains fields of the right numbers."""
+
+
+@given(st.lists(st.lists(st.binary(max_size=200), max_size=3), max_size=3), st.sampled_from(UNKNOWN_FIELDS))
+def test_strings_of_a_repeated_field_are_those_that_protobuf_decodes(commands, unknown):
+    messages = [unknown + kv_pb2.Command(args=args, request_id="id").SerializeToString() for args in commands]
+    raw = b"".join(unknown + b"\x1a" + varint(len(message)) + message for message in messages)
+    assert [command.args for command in kv_pb2.PipelineRequest.FromString(raw).commands] == commands
+    assert [strings_in(message, 1) for message in strings_in(raw, 3)] == commands

@@ -10,7 +10,6 @@ import grpc
 import pytest
 import pytest_asyncio
 
-from kvservice.grpc import fast_path
 from kvservice.grpc.front_server import FrontServer
 from kvservice.settings.config import MB
 from redan.kv.v1 import kv_pb2
@@ -247,23 +246,15 @@ async def test_grpc_error_for_full_output_buffer_says_whether_call_may_have_run(
 
 
 @needs_front
-async def test_grpc_server_splits_burst_of_calls_from_one_client_into_smaller_batches(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_grpc_server_splits_burst_of_calls_from_one_client_into_smaller_batches(node: Node) -> None:
     running, _ = node
     sizes = []
-    take = fast_path.FastPath.take
+    [server] = running.api._servers
+    assert isinstance(server, FrontServer)
+    take = server.take_fast_path
+    assert take is not None
+    server.take_fast_path = lambda calls: sizes.append(len(calls)) or take(calls)
     async with Http2Client.connected(running.api.address.port) as client:
-
-        def counted(taker: fast_path.FastPath, calls: list[Any]) -> list[Any]:
-            sizes.append(len(calls))
-            return take(taker, calls)
-
-        monkeypatch.setattr(fast_path.FastPath, "take", counted)
-        [server] = running.api._servers
-        assert isinstance(server, FrontServer)
-        assert running.api._fast_path is not None
-        server.take_fast_path = running.api._fast_path.take
         client.send(b"".join(call(2 * number + 1, "Get", GET) for number in range(900)))
         await client.end_of(1799)
         assert sum(sizes) == 900

@@ -135,7 +135,7 @@ async def test_index_of_a_forwarded_read_leaves_out_what_the_follower_has_applie
     assert (submitted.replies.result(), submitted.index) == ([b"1"], index)
 
 
-@pytest.mark.parametrize("is_front", [True, False])
+@pytest.mark.parametrize("is_front", [pytest.param(True, marks=pytest.mark.uncompiled), False])
 async def test_every_read_call_reports_the_index_at_which_it_ran(monkeypatch, is_front):
     complete, answer = ApiSession.complete, BatchedCall.answer
 
@@ -152,7 +152,8 @@ async def test_every_read_call_reports_the_index_at_which_it_ran(monkeypatch, is
         requests = await reads_of(client, kv_pb2.READ_MODE_LINEARIZABLE)
         index = node.machine.index
         monkeypatch.setattr(ApiSession, "complete", complete_and_apply_more)
-        monkeypatch.setattr(BatchedCall, "answer", apply_more_and_answer)
+        if is_front:
+            monkeypatch.setattr(BatchedCall, "answer", apply_more_and_answer)
         for name, request in requests.items():
             assert (name, (await call(client.channel, name, request)).header.index) == (name, index)
             node.machine.index = index

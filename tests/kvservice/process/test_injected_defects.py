@@ -139,7 +139,7 @@ def functions_that_leave_a_client_waiting(folder, use, is_chosen):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("use", [use_resp, use_grpc, use_http])
+@pytest.mark.parametrize("use", [use_resp, pytest.param(use_grpc, marks=pytest.mark.uncompiled), use_http])
 def test_exception_injected_into_reply_delivery_leaves_no_client_waiting(tmp_path, use):
     names = (
         "LongReplies.",
