@@ -28,8 +28,8 @@ def slow_bitcount(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make each BITCOUNT of a key take at least 5 ms, however fast the machine is."""
     count_ones = bits.count_ones
 
-    def count_slowly(piece: bytes) -> int:
+    def count_slowly(*arguments: object) -> int:
         time.sleep(0.005)
-        return count_ones(piece)
+        return count_ones(*arguments)
 
     monkeypatch.setattr(bits, "count_ones", count_slowly)
