@@ -196,6 +196,7 @@ class NodeCommands:
 
     def run_for_peer(self, args: Args) -> Pending:
         """Run a CLIENT command that another node has admitted. That node counts it and shows it to monitors."""
+        self._blocked.adopt_all()
         pending = Pending()
         session = self._client.new_session(0)
         session.is_for_peer = True

@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 
 from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_resp2
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
@@ -25,7 +26,6 @@ CALLS = {
 """For each blocking command a call, and the command that adds the job with a number."""
 BLOCKING = [spec for spec in TABLE.specs if spec.blocking is not None]
 WRITES = [spec.name for spec in BLOCKING if spec.is_write]
-BATCHED = [name for name in WRITES if "mpop" not in name]
 
 
 class Queue:
@@ -49,7 +49,7 @@ def jobs_in(replies):
     return [int(word[3:]) for word in replies.split() if word.startswith(b"job")]
 
 
-@pytest.mark.parametrize("name", BATCHED)
+@pytest.mark.parametrize("name", WRITES)
 def test_blocked_clients_are_served_in_order_without_python(node, name):
     queue = Queue(node, name)
     workers = [queue.worker, node.connect(), node.connect()]
@@ -62,7 +62,7 @@ def test_blocked_clients_are_served_in_order_without_python(node, name):
     assert [client.connection.parsed_bytes for client in (queue.producer, *workers)] == [0] * 4
 
 
-@pytest.mark.parametrize("name", BATCHED)
+@pytest.mark.parametrize("name", WRITES)
 def test_pipeline_goes_no_further_than_a_command_that_blocks(node, name):
     queue = Queue(node, name)
     queue.add(1, 2)
@@ -89,6 +89,10 @@ def test_client_that_finds_nothing_times_out(node, name, in_rounds):
     queue = Queue(node, name)
     node.node.driver.reads_at_once = not in_rounds
     assert node.ask(queue.worker, queue.take, "INCR n") == b""
+    # An XREAD that found nothing in the front reads again, and that round may wait for further reads.
+    node.node.fire_timers()
+    node.settle()
+    assert queue.worker.taken() == b""
     node.node.driver.now_ms += 1000
     node.ask(queue.producer, "DEL none")
     assert queue.worker.taken() == b"*-1\r\n:1\r\n"
@@ -119,6 +123,16 @@ def test_other_clients_see_at_once_that_a_client_is_blocked(node, line, shown):
     queue = Queue(node, "brpop")
     node.ask(queue.worker, queue.take)
     assert shown in node.ask(queue.producer, line.format(id=queue.worker.connection.id))
+
+
+@pytest.mark.parametrize(("line", "shown"), [("CLIENT LIST ID {id}", b" flags=bU "), ("CLIENT UNBLOCK {id}", b":1")])
+def test_clients_of_other_nodes_see_at_once_that_a_client_is_blocked(node, line, shown):
+    queue, replies = Queue(node, "brpop"), []
+    node.ask(queue.worker, queue.take)
+    args = line.format(id=queue.worker.connection.id).encode().split()
+    node.node.replica.node_commands.run_for_peer(args).then(replies.append)
+    node.settle()
+    assert shown in encode_resp2(replies)
 
 
 @pytest.mark.parametrize("name", WRITES)
