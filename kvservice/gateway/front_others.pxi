@@ -31,7 +31,6 @@ cdef const char* end_of_others(Transport transport, const char* at, const char* 
     cdef Front front = transport._front
     cdef const char* place = at
     cdef const char* run = at
-    cdef const char* found = NULL
     cdef const char* text
     cdef Py_ssize_t size, count = 0
     cdef Command command
@@ -42,8 +41,8 @@ cdef const char* end_of_others(Transport transport, const char* at, const char* 
         if kind > CUT and kind != POP and not command.is_checked and is_admitted(transport, &command):
             count += command.text_size if kind == TRANSACTION else 1
             place = command.end
-            if count >= BETWEEN_MIN and found == NULL:
-                found = run
+            if count >= BETWEEN_MIN:
+                break
             continue
         place = end_of_command(place, end, &text, &size)
         if place == NULL:
@@ -54,7 +53,7 @@ cdef const char* end_of_others(Transport transport, const char* at, const char* 
         if name in (b"MULTI", b"EXEC", b"DISCARD"):
             is_queued = name == b"MULTI"
         run, count = place, 0
-    return found if found != NULL else run if count >= NEIGHBOURS_MIN else end
+    return run if count >= NEIGHBOURS_MIN else end
 
 
 cdef bint is_open_transaction(const char* at, const char* end) noexcept:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 from msgspec import Struct
 
 from kvservice.protocol.table import CommandSpec
@@ -16,7 +14,7 @@ class PipelinePart(Struct):
     """The fraction of a part that one command takes, for the commands that were measured."""
     submitted: list[float] = []
     """The fractions of the latest submissions, oldest first. The last ``Session.pending`` of them are in flight."""
-    counts: Counter[CommandSpec] | None = None
+    counts: dict[CommandSpec, int] | None = None
     """The commands since the session last had all its replies; None if there are none."""
     work_before_ns: int = 0
     """``Session.work_ns`` before these commands."""

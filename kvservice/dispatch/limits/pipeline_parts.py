@@ -139,14 +139,15 @@ class PipelineParts:
 
     def note_submitted(self, session: Session, part: PipelinePart, specs: list[CommandSpec]) -> None:
         """Add commands to a part, after they have been submitted."""
-        counts = Counter(specs)
+        counts = Counter(specs) if len(specs) > 1 else dict.fromkeys(specs, 1)
         part.overdue_commands = max(0, part.overdue_commands - len(specs)) if session.backlog else 0
         part.submitted.append(sum([count * share_of(part, spec) for spec, count in counts.items()]))
         del part.submitted[: -session.pending or len(part.submitted)]
         if part.counts is None:
             part.counts = counts
-        else:
-            part.counts.update(counts)
+            return
+        for spec, count in counts.items():
+            part.counts[spec] = part.counts.get(spec, 0) + count
 
     # -- sizing -------------------------------------------------------------------------------------------------------
 
