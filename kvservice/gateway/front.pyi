@@ -43,8 +43,14 @@ class Front:
         """Set the maximum sizes of keys and values on the fast path."""
     def set_specs(self, specs: SpecTable, names: list[bytes]) -> None:
         """Set the table of commands that run through their Python functions, and the names of all commands."""
-    def set_waits(self, begin_pop: Callable[..., object], adopt_pop: Callable[..., object], blocked: object) -> None:
-        """Set what the front needs for blocking writes. It lists the clients that it keeps blocked in ``blocked``."""
+    def set_waits(
+        self,
+        begin_pop: Callable[..., object],
+        adopt_pop: Callable[..., object],
+        run_logged_read: Callable[..., object],
+        blocked: object,
+    ) -> None:
+        """Set what the front needs for blocking commands. It lists the clients that it keeps blocked in ``blocked``."""
     def set_admission(
         self, passes_check: Callable[..., bool], reserve_growth: Callable[..., bool], together: frozenset[bytes]
     ) -> None:

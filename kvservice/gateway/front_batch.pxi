@@ -68,7 +68,7 @@ cdef class CommandBatch:
         pop.name, pop.begun = self._front._begin_pop()
         put_wait(&self._writes, at, command, self._front._last_names[command.spec], pop.name)
         pop.text = self._writes.content[start : self._writes.size]
-        pop.transport = transport
+        pop.transport, pop.is_read = transport, not command.is_write
         self._add(transport, at, command.end - at)
         self._transports[self.callers - 1] = transport._pop = pop
         self.writes += 1
@@ -138,6 +138,8 @@ cdef class CommandBatch:
                         transport._part.work_ns += now_ns() - started_ns
                     front._discarded.size = 0
                     front._answered(transport)
+                    if stopped < end and transport._read_may_block and wait_after_read(transport, NULL, NULL):
+                        stopped = end
                 if stopped < end:
                     # Once the Connection produces one reply it must produce all later ones, to keep their order.
                     transport._server = CONNECTION
@@ -177,7 +179,9 @@ cdef class CommandBatch:
                 continue
             transport = <Transport>caller
             if transport._read_may_block and transport._phase == OPEN and not transport._counted_pending:
-                route_again(transport, self._commands.content[at : self._ends[place]])
+                # As an ordinary call it could not block.
+                put_back(transport, self._commands.content[at : self._ends[place]])
+                self._front._leave_batch(transport, [])
                 at = self._ends[place]
                 continue
             self._front._count_as_pending(transport)

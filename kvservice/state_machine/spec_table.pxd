@@ -174,6 +174,7 @@ cdef class SpecTable:
     cdef object _note_slow
     cdef object session  # the client whose commands are running
     cdef bytes wait_name  # if the log has the running command as a REDAN.WAIT, the name of that; otherwise None
+    cdef list empty_read  # set when a read is declined because it has to block: the command to block with
     cdef bint has_blocked  # set when such a command has found nothing, and so has no reply yet
     cdef public long long watched_ns
     cdef public long long until_ns  # from then on, ``answer`` leaves commands that may be slow to Python

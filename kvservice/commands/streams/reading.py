@@ -65,10 +65,6 @@ class Reading:
         """Where the ids begin, one for each key."""
         of_group: cython.bint = upper(args[0]) == b"XREADGROUP"
         self._read(args, of_group, level)
-        if not self.keys:
-            raise RequestError(SYNTAX_ERROR)
-        if of_group and self.group is None:
-            raise RequestError("Missing GROUP option for XREADGROUP")
 
     def _read(self, args: Args, of_group: cython.bint, level: cython.int) -> None:
         at: cython.Py_ssize_t = 1
@@ -98,6 +94,10 @@ class Reading:
             else:
                 raise RequestError(SYNTAX_ERROR)
             at += 1
+        if not self.keys:
+            raise RequestError(SYNTAX_ERROR)
+        if of_group and self.group is None:
+            raise RequestError("Missing GROUP option for XREADGROUP")
 
     def _read_streams(self, args: Args, first: cython.Py_ssize_t, of_group: cython.bint) -> None:
         count: cython.Py_ssize_t = len(args) - first

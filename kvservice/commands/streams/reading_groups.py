@@ -145,7 +145,10 @@ def _claimed_and_new(ctx: Context, stream: Stream, group: Group, reading: Readin
         new = in_pieces(partial(_new, ctx, stream, group, reading), group.last_id, count)
     if reading.claim_ms is None:
         return new
-    return entries + [[*entry, 0, 0] for entry in each(new)]
+    entry: Any
+    for entry in each(new):
+        entries.append([*entry, 0, 0])
+    return entries
 
 
 @cython.ccall

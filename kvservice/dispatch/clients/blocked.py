@@ -54,6 +54,7 @@ from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.dispatch.slicing.long_replies import encode_ahead
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import LeadershipLost, Moved, RedanError, RequestError
+from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
 from kvservice.protocol.session import Routing, Session
@@ -213,6 +214,19 @@ class BlockedClients:
         caller.waiting.append((1, partial(self._leader_replied, client.name)))
         return client.pending, caller
 
+    def run_logged_read(self, db: int, text: bytes) -> Reply:
+        """Apply the front's REDAN.WAIT of an XREAD; return None, with nothing changed, if it fails or is long."""
+        machine = self._machine
+        [wait] = decode_commands(text)
+        try:
+            reply = machine.delegate(machine.select(db), machine.table.spec_for(wait), wait)
+        except Exception:
+            return None
+        if size_of(reply) > SLICE_BYTES:
+            return None
+        machine.digests.answered((reply,))
+        return reply
+
     def adopt_all(self) -> None:
         """Take over the clients that are blocked in the front, so that their sessions show it."""
         for client in [*self.in_front.values()]:
@@ -282,7 +296,7 @@ class BlockedClients:
             self.undelivered.withdraw(names)
 
     def _is_open(self, name: bytes) -> bool:
-        return name in self._clients or name in self.undelivered.withdrawing
+        return name in self._clients or name in self.in_front or name in self.undelivered.withdrawing
 
     def unblock(self, session: Session, *, by_error: bool) -> Pending:
         """End the wait of a blocked session, for CLIENT UNBLOCK. The reply is 0 if something else ended it first."""
@@ -426,11 +440,14 @@ class BlockedClients:
 
     def _ended(self, name: bytes, reply: Reply) -> None:
         """Take the reply to a wait that has ended. The table reports the waits of all nodes. Hot path."""
-        if (in_front := self.in_front.get(name)) is not None:
-            if self._is_plain(reply) and in_front.answer(reply):
-                self._runner.write_answered(None)
+        if name in self.in_front:
+            if type(reply) is not ErrorReply and self._status.node.is_leader:
+                self._answer(name, reply)
                 return
-            in_front.hand_over()
+            if type(reply) is not ErrorReply and name.endswith(KEPT):
+                self._answer_when_caught_up(name, reply)
+                return
+            self.in_front[name].hand_over()
         if name not in self._clients:
             return
         if type(reply) is ErrorReply:
@@ -441,23 +458,15 @@ class BlockedClients:
             return
         if self._status.node.is_leader or self._has_only_copy(self._clients[name], reply):
             self._answer(name, reply)
-            return
-        # A follower first catches up. If it was cut off, a later entry may say that it was declared dead, and that
-        # this element went to another client.
+        else:
+            self._answer_when_caught_up(name, reply)
+
+    def _answer_when_caught_up(self, name: bytes, reply: Reply) -> None:
+        """If this follower was cut off, a later entry may declare it dead, and give the element to another client."""
         if not self._late:
             age_ms = self._timers.wall_clock_ms() - self._machine.clock.stamp_ms
             self._timers.after(RETURNED_SECONDS if age_ms >= OLD_MS else 0, self._answer_late)
         self._late[name] = reply
-
-    def _is_plain(self, reply: Reply) -> bool:
-        """Return whether a reply only has to be sent, and at once."""
-        return (
-            self._status.node.is_leader
-            and type(reply) is not ErrorReply
-            and reply is not LEFT
-            and size_of(reply) <= SLICE_BYTES
-            and not self._runner.meter.logs_all
-        )
 
     def _has_only_copy(self, client: BlockedClient, reply: Reply) -> bool:
         """Return whether a reply has elements that the log does not keep, as for a wait that a sole voter has sent.
@@ -492,10 +501,16 @@ class BlockedClients:
 
     def _taken_back(self, name: bytes) -> None:
         """Discard a reply that was not delivered yet, because its element has been pushed back."""
-        if name in self._clients:
+        if name in self._clients or name in self.in_front:
             self._late[name] = LEFT
 
     def _answer(self, name: bytes, reply: Reply) -> None:
+        if (in_front := self.in_front.get(name)) is not None:
+            is_plain = reply is not LEFT and size_of(reply) <= SLICE_BYTES and not self._runner.meter.logs_all
+            if is_plain and in_front.answer(reply):
+                self._runner.write_answered(None)
+                return
+            in_front.hand_over()
         client = self._clients.pop(name, None)
         if client is None:
             return

@@ -6,6 +6,7 @@ import pytest
 
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2
+from kvservice.protocol.reply_size import SLICE_BYTES
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
@@ -135,7 +136,7 @@ def test_clients_of_other_nodes_see_at_once_that_a_client_is_blocked(node, line,
     assert shown in encode_resp2(replies)
 
 
-@pytest.mark.parametrize("name", WRITES)
+@pytest.mark.parametrize("name", [spec.name for spec in BLOCKING])
 @pytest.mark.parametrize("behind", [[], ["INCR n"]])
 def test_blocked_client_that_leaves_takes_no_job(node, name, behind):
     queue = Queue(node, name)
@@ -145,6 +146,39 @@ def test_blocked_client_that_leaves_takes_no_job(node, name, behind):
     assert not len(node.node.machine.tables.of(BlockedClientTable))
     queue.add(1)
     assert jobs_in(node.ask(queue.producer, queue.take)) == [1]
+
+
+@pytest.mark.parametrize("in_rounds", [False, True])
+def test_readers_that_wait_for_new_entries_all_get_them_without_python(node, in_rounds):
+    queue = Queue(node, "xread")
+    queue.add(1)
+    node.node.driver.reads_at_once = not in_rounds
+    readers = [queue.worker, node.connect()]
+    assert [node.ask(each, *["XREAD BLOCK 0 STREAMS k none $ $"] * 2, "INCR n") for each in readers] == [b""] * 2
+    for number in (2, 3):
+        queue.add(number)
+        assert [jobs_in(each.taken()) for each in readers] == [[number]] * 2
+    assert node.ask(queue.producer, "INCRBY n 0") == b":2\r\n"
+    assert [each.connection.parsed_bytes for each in readers] == [0] * 2
+    assert node.node.stats.commands[TABLE.by_name[b"XREAD"]].calls == 4
+
+
+@pytest.mark.parametrize(
+    ("write", "reply"), [("XADD k 2 f job2", b"job2"), ("SET k text", b"-WRONGTYPE"), ("XADD k 2 f {long}", b"x" * 9)]
+)
+def test_write_between_the_read_and_the_entry_of_xread_acts_as_on_a_follower(node, write, reply):
+    queue, machine = Queue(node, "xread"), node.node.machine
+    follower = loaded_from(machine)
+    applied = len(node.node.driver.log)
+    queue.producer.send([write.format(long="x" * (SLICE_BYTES + 1)).encode().split()])
+    for _ in range(20):
+        node.gate._poll()
+    assert reply in node.ask(queue.worker, "XREAD BLOCK 0 STREAMS k $")
+    for entry in node.node.driver.log[applied:]:
+        follower.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        follower.replay(entry.payload)
+        follower.end_entry()
+    assert follower.is_equal(machine)
 
 
 def test_blocked_client_that_loses_its_permission_takes_no_job(node):
