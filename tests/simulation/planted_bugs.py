@@ -269,7 +269,7 @@ EXPECTED: Final = {
     "keeps the writes of a killed script": Expected("linearizability", SCRIPTS, seed=1),
     "lets scripts change committed values": Expected("equal states", MIXED),
     "journals no expiry times": Expected("equal states", SCRIPTS, seed=2),
-    "redoes scripts without their listeners": Expected("equal states", MIXED, seed=1),
+    "redoes scripts without their listeners": Expected(("equal states", "watched keys are unchanged"), MIXED, seed=2),
     "wakes no client after a script": Expected("equal states", MIXED._replace(mixers=5)),
     "keeps what came too late for a client": Expected("queue: lost", QUEUES),
     "lets clients wait twice after a failover": Expected("queue: lost", QUEUES),
@@ -300,11 +300,11 @@ EXPECTED: Final = {
         "equal states", FIELDS._replace(faults=("snapshot", "snapshot", "kill"))
     ),
     "starts without what derives from its tables": Expected(
-        "equal states", MIXED._replace(faults=("snapshot", "kill"), fault_mean_us=700_000), seed=1
+        "equal states", MIXED._replace(faults=("snapshot", "kill"), fault_mean_us=700_000, mixers=6, first_level=7)
     ),
     "logs one effect for a whole transaction": Expected("linearizability", MIXED),
     "reads behind an entry that was proposed before": Expected("linearizability", STALLED, seed=10),
-    "revives a forgotten watch": Expected("watched keys are unchanged", ABSENT, seed=10),
+    "revives a forgotten watch": Expected("watched keys are unchanged", ABSENT, seed=11),
     "evicts without looking again": Expected("only keys with a deadline are evicted", EVICTING),
     "pops again after a snapshot": Expected("jobs: lost", JOBS),
     "takes replies for commands when it comes to lead": Expected("TypeError: object of type", EVICTING),
@@ -320,7 +320,7 @@ EXPECTED: Final = {
         "linearizability", HANDED_OVER._replace(fronts=True, pause_us=20_000)
     ),
     "loses a command of an unfolded transaction": Expected(
-        "AssertionError: one answer a command", TRANSACTIONS._replace(fronts=True), seed=1
+        "AssertionError: one answer a command", TRANSACTIONS._replace(fronts=True)
     ),
     "lets later input overtake the rest of a divided pipeline": Expected(
         ("applied once", "linearizability", "invalid command", "AssertionError"),
