@@ -405,7 +405,7 @@ class Connection(BufferedSession, asyncio.Protocol):
             or (self._connections.may_lose_slots and self.routing is Routing.RELAYED)
             or not self.takes_fast_path_but_for_permissions
             or self.no_touch
-            or (self.watch and self._config.read_mode == "stale")
+            or (self.watch and self._may_read_before_watch)
             # Only a write on the general path ends the doubt, and lets WAIT count replicas again.
             or self.is_in_doubt
             or self.reply_mode != "on"
@@ -419,6 +419,12 @@ class Connection(BufferedSession, asyncio.Protocol):
         # Replies that are already encoded must precede the front's. Flushing them may fill the transport.
         self.flush()
         return 0 if self._is_write_paused else self.protocol
+
+    @property
+    def _may_read_before_watch(self) -> bool:
+        """Whether the front may answer a read from an older state than that at which the leader began a watch."""
+        read_mode = self._config.read_mode
+        return read_mode == "stale" or (read_mode == "follower-lease" and self._router.is_forwarding)
 
     def permissions_changed(self) -> None:
         """Make the compiled front fetch the user's ACL rules again; it caches them per connection."""

@@ -282,7 +282,7 @@ class Relay:
                 if link is not None:
                     self._watch_links[args[1]] = link
         if shard == self.map.number:
-            if may_use_lease(sender.session) and request.is_stale == self._read_modes.is_stale_by_default:
+            if may_use_lease(sender.session) and not _is_watching(sender.session, commands):
                 request.is_stale = None
             self._relayed.run(request, answered, partial(_note_session, sender))
             return
@@ -322,9 +322,8 @@ class Relay:
             session.user if session.forbids is not None or sender.blocks else b"",
             session.address,
             session.protocol,
-            # The read mode is that of the client's node, whatever the owner's is. Admission has ended the watch of an
-            # EXEC already, but the reads before it are still within that.
-            self._read_modes.is_stale(session) and not any(watch_of(each.args) for each in commands),
+            # The read mode is that of the client's node, whatever the owner's is.
+            self._read_modes.is_stale(session) and not _is_watching(session, commands),
             session.no_touch,
             session.skips_slow_log,
             session.due_s - self.timers.now(),
@@ -394,6 +393,11 @@ def _is_repeatable(command: Routed) -> bool:
     """Return whether a command changes nothing that outlasts its link."""
     spec = command.spec
     return command.args[0] in FIRST_WATCHES or (spec.is_data and not spec.is_write and not spec.is_script)
+
+
+def _is_watching(session: Session, commands: Sequence[Routed]) -> bool:
+    """Return whether some reads may be within a watch. Admission has already ended that of an EXEC among them."""
+    return bool(session.watch) or any(watch_of(each.args) for each in commands if each.spec.inside is not None)
 
 
 def _as_released(args: list[bytes]) -> list[bytes]:

@@ -6,7 +6,7 @@ its unapplied entries may change has the same value wherever the commit index is
 reads at its estimate of the leader's time, and a key that is due by then waits for an entry, as on the leader.
 
 Every other read *falls back* to the router, as in the mode linearizable. So do the reads that may not rely on a
-lease (dispatch/reads/read_modes).
+lease (dispatch/reads/read_modes), and a follower's reads within a watch: a wrong clock must not lose an update.
 
 Guarantees: the lease is checked after the read has arrived. Each read of a client counts as local or as a fallback.
 Leaves to the caller: admission.
@@ -100,7 +100,8 @@ class LocalReads:
         if not may_use_lease(call.session):
             return self._router.read(call, raw)
         count = _count_reads(call.specs)
-        if count and (now_ms := self.begin()) and not call.session.pending and self._is_current(call):
+        may_be_local = count and not (call.session.watch and self._router.is_forwarding)
+        if may_be_local and (now_ms := self.begin()) and not call.session.pending and self._is_current(call):
             waiting = _count_reads(call.specs[self._read_now(call, now_ms) :])
             self._stats.local_reads += count - waiting
             self._stats.fallback_reads += waiting

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 
@@ -67,6 +68,14 @@ def test_follower_answers_read_at_once_while_entry_changes_other_keys(follower, 
     follower.propose("SET a 3")
     assert follower.read(read) == (True, expected)
     assert follower.node.stats.local_reads == read.count(";") + 1
+
+
+def test_follower_does_not_rely_on_its_lease_for_a_read_after_watch(follower):
+    client, router = follower.connect(), follower.node.replica.router
+    follower.ask(client, "WATCH b")
+    with patch.object(router, "is_forwarding", True), patch.object(router, "update_batching", lambda: True):
+        assert follower.read("GET b")[0]
+        assert not follower.read("GET b", client)[0]
 
 
 @pytest.mark.parametrize("read", KEYED)
