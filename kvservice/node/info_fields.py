@@ -474,12 +474,6 @@ FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
     })],
 }  # fmt: skip
 """The values by INFO section, in the order of INFO."""
-READ_EACH_TIME: Final = frozenset({
-    "redis_mode", "connected_slaves", "slave", "cluster_enabled",
-    "server_time_usec", "total_commands_processed", "total_net_input_bytes", "total_net_output_bytes",
-    "total_reads_processed", "total_writes_processed", "cmdstat_", "latency_percentiles_usec_",
-})  # fmt: skip
-"""The fields that depend on who asks, the time, and the counts of INFO itself. Calls in a row share the others."""
 
 
 def metrics() -> Iterator[tuple[str, str]]:

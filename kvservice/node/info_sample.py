@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.lazy_free import waiting_bytes, waiting_keys
 from kvservice.node.cluster_shape import replicas_of
-from kvservice.node.info_reuse import Footprint, footprint_of
+from kvservice.node.footprint import Footprint, footprint_of
 from kvservice.node.shard_summary import ShardsSummary, ShardSummary, summary_of
 from kvservice.observability.latency_buckets import percentiles_us
 from kvservice.observability.stats import PeerTraffic

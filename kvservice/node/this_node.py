@@ -31,7 +31,7 @@ from kvservice.node.components import (
     SnapshotsPort,
 )
 from kvservice.node.disk_state import DiskState
-from kvservice.node.info_reuse import Footprint, Printed
+from kvservice.node.footprint import Footprint
 from kvservice.node.memory_budget import MemoryBudget
 from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, SettingOverrides
 from kvservice.node.shard_map import Report, ShardMap
@@ -87,7 +87,7 @@ class ThisNode:
         self.permissions = Permissions(config, table, users, self.open_sessions, self._describe_denied)
         """The ACL users."""
         self.last_footprint: Footprint | None = None
-        self.last_info: Printed | None = None
+        """What INFO has measured last."""
         self.started_s = time()
         """When the node started, in seconds since the epoch."""
         self.run_id = token_hex(20)

@@ -1,7 +1,5 @@
 """INFO: prints the fields of node/info_fields in Redis's format, one on each line.
 
-Guarantees: calls that follow each other in one turn of the event loop, with no other command and no entry between them,
-share all values but those of ``READ_EACH_TIME``. So many clients that ask at once cost little more than one.
 Reference: the Redis command page of INFO.
 """
 
@@ -12,8 +10,7 @@ from functools import lru_cache, partial
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.node.info_fields import FIGURES, READ_EACH_TIME, Constant, Figure, LabeledFigure
-from kvservice.node.info_reuse import Printed
+from kvservice.node.info_fields import FIGURES, Constant, Figure, LabeledFigure
 from kvservice.node.info_sample import Reading, Value
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
@@ -29,8 +26,6 @@ SECTIONS_BY_WORD: Final = {
     b"default": SECTIONS - NOT_BY_DEFAULT,
     **{name.encode(): frozenset({name}) for name in SECTIONS},
 }
-MARK: Final = "\ud800"
-"""Stands for a percent sign. No value contains it, because no bytes decode to it."""
 KEPT_MAX: Final = 32
 """Monitoring asks for the same few sections again and again, and few fields ever change their type."""
 
@@ -73,8 +68,6 @@ class Layout:
         self._pieces: list[str | tuple[str, int]] = []
         """Parts of the format. A field's part depends on the type of its value, so its name and number stand for it."""
         self._reads: list[Callable[[Reading], Value]] = []
-        self._fresh: list[int] = []
-        """The numbers of the fields in ``READ_EACH_TIME``."""
         self._format_for = lru_cache(KEPT_MAX)(self._format_of)
         for section, figures in FIGURES.items():
             if section.lower() in chosen:
@@ -84,8 +77,6 @@ class Layout:
                         self._add(figure)
 
     def _add(self, figure: Figure | LabeledFigure) -> None:
-        if figure.field in READ_EACH_TIME:
-            self._fresh.append(len(self._reads))
         if isinstance(figure, LabeledFigure):
             self._pieces.append("%s")
             self._reads.append(partial(_labeled_lines, figure))
@@ -101,29 +92,8 @@ class Layout:
 
     def render(self, reading: Reading) -> str:
         """Return the text with the values of a reading."""
-        node, stats, context, reads = reading.node, reading.stats, reading.context, self._reads
-        turn, commands = reading.loop_counts[0], stats.commands_processed
-        # A transaction's commands may be counted only at its end, and a reset could hide those that came between.
-        may_share = turn and not context.applying
-        state = self, turn, context.index, len(node.sessions), stats.error_replies, stats.since_reset((0, 0))
-        last = node.last_info
-        if may_share and last is not None and last.state == state and last.commands + 1 == commands:
-            last.commands = commands
-            last.format = last.format or self._format_of_fresh(last.values)
-            return last.format % tuple([reads[at](reading) for at in self._fresh])
-        values = [read(reading) for read in reads]
-        node.last_info = Printed(state, commands, values) if may_share else None
-        return self._text_of(values)
-
-    def _text_of(self, values: list[Value]) -> str:
-        return self._format_for((*map(type, values),)) % (*values,)
-
-    def _format_of_fresh(self, values: list[Value]) -> str:
-        """Return the text as a format that takes only the fields in ``READ_EACH_TIME``. Those keep their types."""
-        marked = values.copy()
-        for at in self._fresh:
-            marked[at] = MARK + _conversion(type(values[at]))[1:]
-        return self._text_of(marked).replace("%", "%%").replace(MARK, "%")
+        values = tuple([read(reading) for read in self._reads])
+        return self._format_for((*map(type, values),)) % values
 
 
 _layout_of: Final = lru_cache(KEPT_MAX)(Layout)

@@ -3,20 +3,19 @@ from __future__ import annotations
 import os
 import re
 import time
-from itertools import count, repeat
 from unittest.mock import Mock
 
 import pytest
 
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.lazy_free import free_slice
-from kvservice.node.info_fields import FIGURES, READ_EACH_TIME
+from kvservice.node.info_fields import FIGURES
 from kvservice.node.info_sample import TTL_SAMPLES, average_ttl_ms, human_size
 from kvservice.observability.stats import PeerTraffic
 from kvservice.settings.config import Config
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.oracle import Oracle
-from tests.harness.resp2 import bulk_of, encode_reply
+from tests.harness.resp2 import bulk_of
 from tests.harness.server_plane import Caller, FakeThisNode
 from tests.kvservice.fake_node import FakeNode
 
@@ -370,37 +369,3 @@ def test_info_total_eviction_exceeded_time_includes_current_period() -> None:
     caller.node.stats.over_limit_ms, caller.node.stats.over_limit_now_ms = 700, 200
     told = fields(caller)
     assert (told["total_eviction_exceeded_time"], told["current_eviction_exceeded_time"]) == ("900", "200")
-
-
-@pytest.mark.parametrize(
-    "between",
-    [[], ["SET a 1"], ["GET a"], ["CONFIG SET maxmemory 7mb"], ["NOSUCH"], ["CONFIG RESETSTAT"], ["INFO cpu"]],
-)
-@pytest.mark.parametrize("is_transaction", [False, True])
-def test_info_calls_in_one_turn_show_what_they_would_show_in_different_turns(between, is_transaction) -> None:
-    unsteady = re.compile(rb"^\$|cpu|time|usec|clock|eventloop|rss|frag|alloc|_id|replid|mem_|_buffer")
-
-    def shown(turns) -> list[bytes]:
-        node = FakeNode()
-        node.driver.replay_remaining = 0
-        node.replica.this_node.stats.loop_counts = lambda: (next(turns), next(work))
-        peer, lines = node.peer(), ["INFO all", "INFO all", *between, "INFO all", "INFO all"]
-        if is_transaction:
-            lines = ["MULTI", *[line for line in lines if line != "NOSUCH"], "EXEC"]
-        text = b"".join(map(encode_reply, node.run(peer, *lines)))
-        return [line for line in text.splitlines() if not unsteady.search(line)]
-
-    work = count(1)
-    shared = shown(repeat(1))
-    assert sum(line.startswith(b"total_commands_processed") for line in shared) == 4
-    assert shared == shown(count(1))
-
-
-def test_info_after_info_in_one_turn_reads_only_what_it_changes_itself() -> None:
-    node = FakeNode()
-    this_node, peer = node.replica.this_node, node.peer()
-    node.driver.replay_remaining = 0
-    this_node.stats.loop_counts, this_node.lua_bytes = lambda: (1, 0), Mock(return_value=0)
-    node.run(peer, *["INFO"] * 5)
-    assert this_node.lua_bytes.call_count == 1
-    assert {figure.field for figures in FIGURES.values() for figure in figures} >= READ_EACH_TIME

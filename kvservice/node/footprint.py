@@ -1,32 +1,18 @@
-"""What INFO keeps for its further calls in the same turn of the event loop."""
+"""The memory of the process and of its clients at one moment, for INFO. Redis samples these ten times a second."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from kvservice.protocol.session import SESSION_BYTES, Session
 
 
-@dataclass
-class Printed:
-    """The values of an INFO."""
-
-    state: tuple[object, ...]
-    """Its sections, and what else must be unchanged for another call to use the values."""
-    commands: int
-    """How many commands had run before the last call that used the values."""
-    values: list[int | float | str | None]
-    format: str = ""
-    """The text without the fields that each call reads itself; made for the second call."""
-
-
 class Footprint(NamedTuple):
-    """The memory of the process and of its clients. Redis samples these ten times a second."""
+    """One measurement."""
 
     turn: int
-    """The turn of the event loop in which it was measured; 0 if turns are not counted."""
+    """The turn of the event loop in which it was made; 0 if turns are not counted."""
     clients: int
     input_bytes_max: int
     output_bytes_max: int
