@@ -314,7 +314,8 @@ class Runner:
             # The client's last write had an unknown outcome, which WAIT cannot vouch for. A new write ends that state.
             if session.is_in_doubt:
                 session.is_in_doubt = not call.has_writes
-            self.deliver(session, call.db, call.specs, call.commands, replies)
+            # An EXEC is delivered with its watch, so that it aborts if a redirection makes it run again.
+            self.deliver(session, call.db, call.specs, batch.calls[position].commands, replies)
             del replies  # as in ``read``
         # The rest of the entry may pause. Command batches that have run must not be unfolded then.
         batch.groups = 0
