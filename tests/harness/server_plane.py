@@ -25,6 +25,7 @@ from kvservice.settings.config import Config
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.debug_digest import DatasetDigest, shown
 from kvservice.state_machine.snapshot import SnapshotWalk
+from kvservice.state_machine.tables.watched_keys import WatchTable
 from replication.feature_level import NEWEST_LEVEL
 
 
@@ -44,6 +45,10 @@ class FakeMachine:
         self.context = Context(clock, self.databases, lambda _index: random.Random(1))
         self.memory = FakeMemory()
         self.level = NEWEST_LEVEL
+
+    def watches_with(self, _name: bytes) -> WatchTable:
+        """Return the only table of watches."""
+        return self.context.leader_watches
 
 
 class FakeConsensus:
