@@ -41,6 +41,7 @@ VALUES: Final = b"VALUES"
 KEYS: Final = b"KEYS"
 UP: Final = b"UP"
 DOWN: Final = b"DOWN"
+STRING: Final = b"string"
 TOO_LONG: Final = 0
 """Stands for a value that does not fit into a page."""
 
@@ -89,22 +90,26 @@ def read_range(context: Context, args: Args) -> Reply:
     found = some(first, end or None, wanted + 1)
     page: list[Reply] = [None]
     size = 0
-    for position, key in enumerate(found):
-        if position == wanted:
-            page[0] = found[position - 1]
-            break
-        value = db.get(key)
+    if len(found) > wanted:
+        page[0] = found[wanted - 1]
+    get, has_values = db.get, what == VALUES
+    for key in found[:wanted]:
+        value = get(key)
         if value is None:
             continue
+        size += len(key)
         text: Reply = None
-        if what == VALUES and type(value) in STRING_TYPES:
-            stored = raw_of(value)
-            text = bytes(stored) if len(stored) <= PAGE_BYTES_MAX else TOO_LONG
-        size += len(key) + (len(text) if isinstance(text, bytes) else 0)
+        if has_values and type(value) in STRING_TYPES:
+            stored = value if type(value) is bytes else raw_of(value)
+            if len(stored) > PAGE_BYTES_MAX:
+                text = TOO_LONG
+            else:
+                text = stored if type(stored) is bytes else bytes(stored)
+                size += len(stored)
         if size > PAGE_BYTES_MAX and len(page) > 1:
-            page[0] = found[position - 1]
+            page[0] = found[found.index(key) - 1]
             break
-        page += (type_of(value).type_name, key, text)
+        page += (STRING if text is not None else type_of(value).type_name, key, text)
     return page
 
 
