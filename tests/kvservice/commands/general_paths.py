@@ -1,4 +1,4 @@
-"""Runs commands by their Python functions alone, as a reference for the compiled common cases."""
+"""Runs commands on the general path, as a reference for the compiled replay."""
 
 from __future__ import annotations
 
