@@ -4,7 +4,7 @@
 The commands of one user, database and read mode share a session: the reads one, and the writes another. To dispatch,
 that is an ordinary pipeline. A command that could hold up the others runs in a batch of its own: one that may block,
 wait or take long, and any command while the node refuses, delays or shows commands one by one. A call also leaves its
-batch for a long reply, and if its command has not run because of another call's deadline or replies.
+batch for a long reply, and if its command has not run because of another call's end, deadline or replies.
 
 Guarantees: a call gets the reply, and is subject to the permissions and limits, that a session of its own would give
 it. It ends once: by ``answer``, ``fail``, ``expire`` or ``cancel``.
@@ -81,7 +81,7 @@ class Submission:
         self.fail(CommitTimeout())
 
     def cancel(self) -> None:
-        """Expect no reply any more, and withdraw the command if it is still waiting for a leader."""
+        """Expect no reply any more, and withdraw the command if it is still held back or waiting for a leader."""
         self.is_cancelled = True
         if self.batch is not None:
             self.batch.remove(self)
@@ -95,13 +95,18 @@ class _Author(Session):
     def __init__(self, batch: CallBatch, submission: Submission) -> None:
         super().__init__(batch.id, submission.client.address, batch.local_address, batch.created_s)
         self.user, self.db, self.protocol = batch.user, batch.db, batch.protocol
-        self._batch = batch
         self._submission = submission
 
     def close(self, after_replies: bool = True) -> None:
         """End the call."""
         self.is_closed = True
-        self._batch.abort([self._submission], SessionEnded())
+        submission = self._submission
+        if submission.batch is not None:
+            submission.batch.abort([submission], SessionEnded())
+        elif not submission.is_cancelled:
+            # It has left the batch because another call was ended, and waits to run again.
+            submission.is_cancelled = True
+            submission.fail(SessionEnded())
 
 
 class CallBatch(ApiSession):
@@ -171,6 +176,7 @@ class CallBatch(ApiSession):
             self.backlog.clear()
             self.deliver([ErrorReply(DeadlinePassed())] * (len(self.submissions) - self._answered))
             return
+        self._withdraw_held()
         now_s, next_s = self._timers.now(), inf
         for each in self._unanswered():
             if each.ends_s <= now_s:
@@ -229,7 +235,10 @@ class CallBatch(ApiSession):
     def _end(self) -> None:
         """Let the next batch have the session, or close it."""
         spare = self.batches.spare
-        is_idle = not (self.pending or self.holds or self.is_in_doubt or self.is_slowed or self.coming_bytes)
+        # Dispatch may be in the middle of the commands, and have one of a call that has left, which nothing counts yet.
+        is_idle = self._answered == len(self.submissions) and not (
+            self.pending or self.holds or self.is_in_doubt or self.is_slowed or self.coming_bytes
+        )
         if not (is_idle and self.is_reusable and len(spare) < SPARE_MAX) or self.is_closed:
             self.forget()
             return
@@ -263,6 +272,26 @@ class CallBatch(ApiSession):
         elif self.may_write:
             # Dispatch now fails the commands that it has not forwarded yet, and those of the other calls run again.
             self.due_s = 0.0
+            self._withdraw_held()
+
+    def _withdraw_held(self) -> None:
+        """Drop the commands that wait in the backlog. Those that are still wanted run again, each in its own batch."""
+        if not (count := self.backlog.command_count):
+            return
+        self.backlog.clear()
+        for each in self.submissions[-count:]:
+            if each.batch is not self:
+                continue
+            each.batch = None
+            self._open -= 1
+            if self._timers.now() < each.due_s:
+                self.batches.run_again(each)
+            else:
+                each.is_cancelled = True
+                each.fail(DeadlinePassed())
+        if not self._open:
+            self.forget()
+        self.batches.on_answered()
 
     def abort(self, submissions: list[Submission], error: RedanError) -> None:
         """End some calls with an error. Their commands may still be applied."""

@@ -14,6 +14,7 @@ from kvservice.dispatch.execution.command_meter import ONE_BY_ONE_BELOW_US
 from kvservice.grpc.call_batches import CallBatch
 from kvservice.grpc.front_server import FrontServer
 from kvservice.grpc.server import KEY_VALUE
+from kvservice.protocol.session import Hold
 from redan.kv.v1 import kv_pb2
 from replication.http2.libraries import HAS_HTTP2
 from tests.harness.async_waiting import until
@@ -232,3 +233,61 @@ async def test_short_pipeline_batch_of_an_idle_stream_is_answered_without_its_ta
             assert (response.batch_id, response.values[:], woken) == (7, [value], [])
         monkeypatch.undo()
         stream.cancel()
+
+
+@asynccontextmanager
+async def waiting_for_memory(node) -> AsyncIterator:
+    """Hold the writes that add data, and those behind them."""
+    replica = node.replica
+    replica.reserved_memory.size_bytes += 1 << 40
+    yield
+    replica.reserved_memory.size_bytes -= 1 << 40
+    replica.holds.release_all(Hold.MEMORY)
+
+
+@pytest.mark.parametrize("how", ["cancelled", "killed", "late"])
+@pytest.mark.parametrize("is_first_pending", [False, True])
+async def test_write_that_is_held_in_a_batch_is_not_applied_after_its_call_has_ended(
+    monkeypatch, how, is_first_pending
+):
+    async with filled(maxmemory=1 << 30) as (node, admin), two_connections(node) as (first, second):
+        polls = Polls(node, monkeypatch)
+        async with waiting_for_memory(node):
+            node.log.is_held = True
+            calls = [lambda: first.execute(b"DEL", b"k")] * is_first_pending
+            calls += [lambda: first.execute(b"INCR", b"n")]
+            calls += [lambda line=line: second.execute(*line.split()) for line in (b"LPOP list", b"INCR n")]
+            *spared, popping, counting = await polls.together(*calls)
+            [batch] = node.replica.this_node.calls.values()
+            if how == "cancelled":
+                popping.cancel()
+                counting.cancel()
+            elif how == "killed":
+                for caller in batch.callers()[-2:]:
+                    caller.close()
+            else:
+                for each in batch.submissions[-2:]:
+                    each.due_s = each.ends_s = 0.0
+                batch._check_deadlines()
+            await until(lambda: node.api.gate.running == len(spared))
+            for ended in () if how == "cancelled" else (popping, counting):
+                assert (await failure_of(ended)).outcome == ("unknown" if how == "killed" else "not_applied")
+        node.log.release()
+        assert [reply.integer for reply in await asyncio.gather(*spared)] == [1] * len(spared)
+        assert ((await admin.execute(b"LLEN", b"list")).integer, (await admin.execute(b"GET", b"n")).bulk) == (3, b"1")
+        assert (node.api.gate.running, node.replica.this_node.calls) == (0, {})
+
+
+async def test_session_is_not_reused_while_a_cancelled_call_lacks_its_reply(monkeypatch):
+    async with filled() as (node, client):
+        polls = Polls(node, monkeypatch)
+        with monkeypatch.context() as patch:
+            patch.setattr(type(node.replica.connections), "submit", lambda *_: None)
+            first, cancelled = await polls.together(*[lambda: client.execute(b"GET", b"k")] * 2)
+        [batch] = node.replica.this_node.calls.values()
+        cancelled.cancel()
+        await until(lambda: node.api.gate.running == 1)
+        # Dispatch delivers what it has before it counts the next command as pending or held.
+        batch.deliver([b"v"])
+        assert (await first).bulk == b"v"
+        assert batch not in batch.batches.spare
