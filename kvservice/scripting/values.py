@@ -46,6 +46,22 @@ _KNOWN: Final = {
 }
 
 
+class _ListKey(list[LuaValue]):
+    """A list as the key of a table. As in Lua, only its identity counts."""
+
+    __slots__ = ()
+    __hash__ = object.__hash__  # type: ignore[assignment]
+    __eq__ = object.__eq__
+
+
+class _DictKey(dict[LuaValue, LuaValue]):
+    """Likewise a dict."""
+
+    __slots__ = ()
+    __hash__ = object.__hash__  # type: ignore[assignment]
+    __eq__ = object.__eq__
+
+
 def as_tables(reply: Reply, protocol: int) -> LuaValue:
     """Return a reply as a script sees it, with lists and dicts in place of tables."""
     match reply:
@@ -82,10 +98,10 @@ def _structured(reply: Reply, protocol: int) -> LuaValue:
                 return reply.text
             return {b"verbatim_string": {b"format": b"txt", b"string": reply.text}}
         case SetReply() if protocol == 3:
-            members = {as_tables(each, protocol): True for each in reply}
+            members = {_as_key(each): True for each in reply}
             return {b"set": members}
         case dict() if protocol == 3:
-            pairs = {as_tables(key, protocol): as_tables(value, protocol) for key, value in reply.items()}
+            pairs = {_as_key(key): as_tables(value, protocol) for key, value in reply.items()}
             return {b"map": pairs}
         case dict():
             return elements(list(chain.from_iterable(reply.items())))
@@ -99,6 +115,14 @@ def _structured(reply: Reply, protocol: int) -> LuaValue:
             return elements(reply)
         case _:
             raise TypeError(f"{type(reply).__name__} cannot be passed to a script")
+
+
+def _as_key(reply: Reply) -> LuaValue:
+    """Convert a member of a set or a key of a map, which only RESP3 has. Some are tables, such as a status."""
+    value = as_tables(reply, 3)
+    if isinstance(value, dict):
+        return _DictKey(value)
+    return _ListKey(value) if isinstance(value, list) else value
 
 
 def map_of(flat: list[Reply]) -> Reply:

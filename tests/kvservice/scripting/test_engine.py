@@ -9,7 +9,7 @@ import pytest
 from kvservice.errors import RequestError, ScriptStopped
 from kvservice.keyspace.pausing import Sliced
 from kvservice.node.commands.registry import TABLE
-from kvservice.protocol.reply import OK, ErrorReply, Status
+from kvservice.protocol.reply import OK, ErrorReply, SetReply, Status
 from kvservice.scripting.engine import is_stopped
 from kvservice.scripting.task import Task
 from tests.kvservice.scripting.engines import MEMORY_BYTES_MAX, evaluate, small_engine
@@ -27,6 +27,27 @@ def test_redis_call_passes_arguments_as_strings_and_uses_resp_version_chosen_by_
     source = "redis.call('SET', ARGV[1], -12, 0.1, 2^53, -0.0) redis.setresp(3) return redis.call('GET', '')"
     assert evaluate(engine, source, b"\0\xff", call=lambda *given: calls.append(given) or OK) == OK
     assert calls == [([b"SET", b"\0\xff", b"-12", b"0.1", b"9007199254740992", b"0"], 2), ([b"GET", b""], 3)]
+
+
+@pytest.mark.parametrize(
+    ("reply", "of_key", "expected"),
+    [
+        (SetReply([Status(b"b"), Status(b"a")]), "key.ok", [b"a", b"b"]),
+        (SetReply([1.5, 2.5]), "tostring(key.double)", [b"1.5", b"2.5"]),
+        (SetReply([[b"a"], [b"a"]]), "key[1]", [b"a", b"a"]),
+        (SetReply([{b"name": b"a"}]), "key.map.name", [b"a"]),
+        ({Status(b"a"): 1, Status(b"b"): 2}, "key.ok .. value", [b"a1", b"b2"]),
+    ],
+)
+def test_script_with_resp3_gets_sets_and_maps_whose_keys_are_tables(engine, reply, of_key, expected):
+    source = f"""
+        redis.setresp(3)
+        local reply, found = redis.call('X'), {{}}
+        for key, value in pairs(reply.set or reply.map) do found[#found + 1] = {of_key} end
+        table.sort(found)
+        return found
+    """
+    assert evaluate(engine, source, call=lambda *_: reply) == expected
 
 
 def test_redis_log_in_script_reaches_node_logger():
