@@ -15,6 +15,8 @@ from binascii import crc32
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+import msgspec
+
 from kvservice.structures.id_map import ALL
 from kvservice.structures.packed import Hash, SortedSet, remove_member, value_of
 from kvservice.structures.sharing import is_last_shared
@@ -35,13 +37,11 @@ def _weights(deadlines: Iterable[tuple[bytes, float]]) -> int:
     return sum([_weight(field, int(score)) for field, score in deadlines])
 
 
-class _Summed:
+class _Summed(msgspec.Struct, gc=False, eq=False):
     """Many deadlines, with the sum of their weights."""
 
-    __slots__ = ("deadlines", "weights")
-
-    def __init__(self, deadlines: SortedSet, weights: int) -> None:
-        self.deadlines, self.weights = deadlines, weights
+    deadlines: SortedSet
+    weights: int
 
 
 def _deadlines_of(value: ExpiringHash) -> SortedSet:
@@ -49,17 +49,14 @@ def _deadlines_of(value: ExpiringHash) -> SortedSet:
     return stored if isinstance(stored, SortedSet) else stored.deadlines
 
 
-# There may be millions of these. With two attributes, no C method and no header for the garbage collector, each takes
-# 32 bytes.
-class ExpiringHash:
+# There may be millions of these. With two attributes and no header for the garbage collector, each takes 32 bytes.
+# Cython cannot leave that header out for a class in a .py file, so this is a Struct.
+class ExpiringHash(msgspec.Struct, gc=False, eq=False):
     """Fields with a value, and some with a deadline in ms since the epoch."""
 
-    __slots__ = ("_deadlines", "fields")
-
-    def __init__(self, fields: Hash | None = None, deadlines: SortedSet | _Summed | None = None) -> None:
-        self.fields = Hash() if fields is None else fields
-        """Others may add fields and change values here, but not remove any."""
-        self._deadlines = SortedSet() if deadlines is None else deadlines
+    fields: Hash = msgspec.field(default_factory=Hash)
+    """Others may add fields and change values here, but not remove any."""
+    _deadlines: SortedSet | _Summed = msgspec.field(default_factory=SortedSet)
 
     def __len__(self) -> int:
         return len(self.fields)

@@ -39,7 +39,7 @@ def test_only_probes_and_metrics_answer_without_a_login(node):
     with http_of(node) as http:
         answers = {(route.method, route.path): http.request(route.method, route.path, json={}) for route in ROUTES}
         assert [route for route, answer in answers.items() if answer.status_code != 401] == []
-        assert all(http.get(route.path).is_success for route in AdminPlane(None, None, None).application().routes)
+        assert all(http.get(route.path).is_success for route in AdminPlane(None, None, None).routes())
 
 
 def test_no_grpc_method_answers_without_a_login(node):

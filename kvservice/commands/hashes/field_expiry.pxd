@@ -5,5 +5,4 @@ from kvservice.commands.hashes.expired_fields cimport (
 from kvservice.commands.hashes.field_arguments cimport Condition, FieldOptions, deadline_in, only_fields
 from kvservice.keyspace.pausing cimport each
 from kvservice.state_machine.context cimport Context
-from kvservice.structures.expiring_hash cimport ExpiringHash
 from kvservice.structures.packed cimport Hash, value_of
