@@ -83,7 +83,7 @@ class FrontServer:
         self.front.on_stalled = lambda address, size: log.warning(Event.CLIENT_TOO_SLOW, address=address, bytes=size)
         self.take_fast_path: Callable[[list[Call]], list[Call]] | None = None
         """Optional fast path: receives the ready calls of a poll and returns those that need their servicers."""
-        self.end_batches: Callable[[], None] = lambda: None
+        self.end_batches: Callable[[], None] | None = None
         """Ends the calls that it has taken and not answered."""
         self._connections_max = connections_max
         self._unauthenticated = unauthenticated
@@ -180,7 +180,8 @@ class FrontServer:
         self.front.refuse_new_calls()
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=grace)
-        self.end_batches()
+        if self.end_batches is not None:
+            self.end_batches()
         running = [*self._tasks]
         for task in running:
             task.cancel()

@@ -42,6 +42,7 @@ MUST_WAIT = {
     "acts on other clients, which may be waiting for the commands before it": (
         "client|kill client|unblock script|kill function|kill"
     ),
+    "begins on the leader once the commands before it are applied; its EXEC runs alone too": "watch",
     "waits for a leader to be known": (
         "sentinel|get-master-addr-by-name sentinel|master sentinel|masters sentinel|replicas sentinel|slaves "
         "sentinel|sentinels"
@@ -54,10 +55,8 @@ LINES = {
     **{f"{it}unsubscribe": f"{it}subscribe c{{0}} d;{it}unsubscribe d;{it}unsubscribe" for it in ("", "p", "s")},
     "select": "select {0}",
     "multi": "multi;incr n;get n;exec",
-    "exec": "watch a;get a;multi;set a {0};exec",
-    "discard": "watch a;multi;set a {0};discard",
-    "watch": "watch a{0}",
-    "unwatch": "watch a{0};unwatch",
+    "exec": "get a;multi;set a {0};exec",
+    "discard": "multi;set a {0};discard",
     "client|reply": "client reply skip;incr n",
     "client|caching": "client caching yes;get a",
     "eval": "eval return(redis.call('incr','n')) 0",
