@@ -289,6 +289,7 @@ def test_sdist_has_cython_sources_and_no_generated_c_is_shipped_or_tracked(tmp_p
     }
     assert {name for name in names if name.endswith((".c", ".so"))} == set()
     # These are the only C files that Cython does not generate.
-    of_benchmarks = {f"bench/{name}.c" for name in ("apps/jobs", "apps/distance", "apps/slow_sync", "cost/lockstep")}
+    programs = ("apps/jobs", "apps/distance", "apps/slow_sync", "breadth/resp_load", "cost/lockstep")
+    of_benchmarks = {f"bench/{name}.c" for name in programs}
     of_tests = {"tests/harness/frozen_clock.c", "tests/degraded/slow_disk.c", "tests/degraded/slow_link.c"}
     assert tracked("*.c") == of_benchmarks | of_tests
