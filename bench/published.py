@@ -79,8 +79,8 @@ def problems(results: Results) -> Iterator[str]:
             yield f"{name} was measured with uncommitted changes"
         if environment["versions"]["redan"] not in (version, released):
             yield f"{name} is of version {environment['versions']['redan']}, and this is {version}"
-    yield from _differences(results, "machines", MACHINE)
     for some in by_version(results).values():
+        yield from _differences(some, "machines", MACHINE)
         yield from _differences(some, "commits", ["commit"])
         yield from _differences(some, "versions of software", ["versions"])
 

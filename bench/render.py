@@ -90,7 +90,9 @@ def origin(results: Results) -> str:
         "Redan ran on {python}."
     ).format_map(_facts(most))
     for some in others:
-        other = "are of Redan {redan} (commit {commit}), measured on {day}.".format_map(_facts(some))
+        other = "are of Redan {redan} (commit {commit}), measured on {day} with {cores} cores of {cpu}.".format_map(
+            _facts(some)
+        )
         text += f"\nThe sections on {' and '.join(some)} {other}"
     if busy := [name for name, environment in environments.items() if environment["busy_cores"] > BUSY_CORES_MAX]:
         text += f"\nThe machine had other work when these parts began: {', '.join(busy)}."

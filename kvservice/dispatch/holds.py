@@ -50,7 +50,7 @@ class Holds:
         self._sessions: dict[Hold, dict[Session, float]] = {reason: {} for reason in Hold}
         """For each reason the held sessions, and since when."""
         self._ended_seconds = dict.fromkeys(Hold, 0.0)
-        self._answered: list[Session] = []
+        self.answered: list[Session] = []
         """The held sessions whose last pending call has ended in this turn of the event loop."""
 
     def sessions(self, reason: Hold) -> KeysView[Session]:
@@ -119,12 +119,13 @@ class Holds:
             session.on_calls_answered = None
 
     def _calls_answered(self, session: Session) -> None:
-        if not self._answered:
-            self._soon(self._release_answered)
-        self._answered.append(session)
+        if not self.answered:
+            self._soon(self.release_answered)
+        self.answered.append(session)
 
-    def _release_answered(self) -> None:
-        answered, self._answered = self._answered, []
+    def release_answered(self) -> None:
+        """End the holds of ``answered``. That happens soon by itself. No entry may be being applied."""
+        answered, self.answered = self.answered, []
         for session in answered:
             # A call that ended only to be retried is pending again.
             if session.pending:
@@ -138,10 +139,10 @@ class Holds:
     def check_invariants(self) -> None:
         """Assert that no session waits for calls or for a reply that it does not have."""
         for session in self._sessions[Hold.CALLS]:
-            assert session.pending or session in self._answered, "a session is held for calls that are answered"
+            assert session.pending or session in self.answered, "a session is held for calls that are answered"
         for session in self._sessions[Hold.PIPELINE]:
             # The compiled front ends its own holds, and checks that itself.
-            is_due = session.pending or session in self._answered or session.on_calls_answered is None
+            is_due = session.pending or session in self.answered or session.on_calls_answered is None
             assert is_due, "a session is held for a part that is answered"
         for session in self._sessions[Hold.REPLY]:
             assert session.awaited is not None, "a session is held for a reply that nothing will give"

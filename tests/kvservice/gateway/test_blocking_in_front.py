@@ -210,3 +210,16 @@ def test_blocked_client_gets_the_job_that_a_snapshot_has_for_it(node):
     machine.replace_by(leader)
     node.turn()
     assert jobs_in(queue.worker.taken()) == [1]
+
+
+def test_worker_that_was_handed_over_returns_to_the_front_however_quickly_it_asks_again(node):
+    queue, blocked = Queue(node, "blpop"), node.node.replica.blocked
+    node.ask(queue.worker, queue.take)
+    blocked.adopt_all()
+    queue.producer.send([[b"RPUSH", b"k", b"job1"]])
+    node.turn()
+    node.node.commit()
+    node.gate.flush()
+    # The callbacks that the reply has scheduled have not run yet.
+    assert node.ask(queue.worker, queue.take).count(b"job1") == 1
+    assert len(blocked.in_front) == 1
