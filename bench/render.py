@@ -93,7 +93,7 @@ def origin(results: Results) -> str:
         other = "are of Redan {redan} (commit {commit}), measured on {day} with {cores} cores of {cpu}.".format_map(
             _facts(some)
         )
-        text += f"\nThe sections on {' and '.join(some)} {other}"
+        text += f"\nThe tables of {' and '.join(some)} {other}"
     if busy := [name for name, environment in environments.items() if environment["busy_cores"] > BUSY_CORES_MAX]:
         text += f"\nThe machine had other work when these parts began: {', '.join(busy)}."
     return text

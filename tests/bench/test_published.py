@@ -71,7 +71,7 @@ def test_benchmark_result_of_another_origin_is_refused(results: Results, change:
 def test_page_names_the_sections_that_were_measured_with_another_version(results: Results) -> None:
     results["memory"]["environment"] |= {"commit": "other"}
     results["memory"]["environment"]["versions"]["redan"] = "9.0.0"
-    assert "The sections on memory are of Redan 9.0.0 (commit other)" in render.origin(results)
+    assert "The tables of memory are of Redan 9.0.0 (commit other)" in render.origin(results)
 
 
 def test_renderer_refuses_quick_missing_and_unknown_benchmark_results(

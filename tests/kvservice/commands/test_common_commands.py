@@ -152,6 +152,9 @@ def is_comparable(args: list[bytes]) -> bool:
     """Leave out what depends on chance or the clock, and the huge numbers that Redis 7.0 treats otherwise."""
     if args[0].startswith((b"Z", b"LREM")) and any(word.lstrip(b"(") in ODD[-3:] for word in args):
         return False
+    # Both refuse this, but Redis with another text, because it looks for ZADD's options first.
+    if args[0] == b"ZINCRBY" and args[2:3] == [b"NX"]:
+        return False
     return args[0] != b"SPOP" and args[-1] != b"GT"
 
 
