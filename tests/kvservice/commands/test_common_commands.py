@@ -177,7 +177,8 @@ def test_random_common_commands_get_same_replies_as_from_redis(oracle: Oracle, s
     commands = [
         [*args[:2], b"%d-1" % number, *args[3:]] if args[0] == b"XADD" else args
         for number, args in enumerate(commands, 1)
-        if is_comparable(args)
+        # As in Redis, only the compact encoding turns a score of -0 into 0.
+        if is_comparable(args) and not (seed % 2 and args[0].startswith(b"Z") and b"-0" in args)
     ]
     expected = oracle.send([[b"FLUSHALL"], *commands])[1:]
     for args, ours, theirs in zip(commands, world.send(commands), expected, strict=True):
