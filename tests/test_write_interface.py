@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 PACKAGE = Path(__file__).resolve().parents[1] / "kvservice"
-INTERFACE = {"keyspace/database.py", "keyspace/database_compiled.pxd", "keyspace/database_compiled.pyx"}
+INTERFACE = {"keyspace/database.py"}
 # Lazy free takes apart what the interface has already detached from the database.
 LAZY_FREE = "keyspace/lazy_free.py"
 
@@ -64,7 +64,7 @@ def test_only_database_module_modifies_database_internals() -> None:
         for path in PACKAGE.rglob("*.p*")
         if path.suffix in (".py", ".pyx", ".pxd", ".pxi")
     }
-    assert all(writes(sources[name]) for name in {*INTERFACE, LAZY_FREE} - {"keyspace/database.py"})
+    assert writes(sources[LAZY_FREE])
     wrong = [
         f"{name}: {line}"
         for name, source in sorted(sources.items())

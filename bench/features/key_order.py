@@ -17,8 +17,10 @@ from time import thread_time
 from typing import Any, Final
 
 from bench.lib.experiment import Cell, Table, print_and_save
+from kvservice.commands.strings.strings import set_pairs
 from kvservice.keyspace.database import Clock, Database
-from kvservice.state_machine import fast_path
+from kvservice.state_machine.context import Context
+from replication.feature_level import NEWEST_LEVEL
 
 GROUP: Final = 500
 SLICE_KEYS: Final = 200
@@ -51,9 +53,11 @@ def main() -> None:
     count, rng = parser.parse_args().keys, Random(1)
     keys, new = ([b"user:%016x" % rng.getrandbits(60) for _ in range(each)] for each in (count, count // 10))
     db = Database(0, Clock())
+    context = Context(db.clock, [db], Random)
+    context.tables.feature_level.raise_to(NEWEST_LEVEL)
 
     def set_all(pairs: list[tuple[bytes, bytes]]) -> None:
-        fast_path.set_all(db, [*chain.from_iterable(pairs)])
+        set_pairs(context, [b"MSET", *chain.from_iterable(pairs)])
 
     set_all([(key, b"v") for key in keys])
 

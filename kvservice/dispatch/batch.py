@@ -184,7 +184,7 @@ class CommandBatch(Protocol):
     """Whether the commands of all sessions have been run or handed back."""
 
     def run(
-        self, databases: list[Database], now_ms: int, stamp_ms: int, wall_clock_ms: int, until_ns: int
+        self, databases: list[Database], wall_clock_ms: int, until_ns: int
     ) -> tuple[list[tuple[Session, bytes]], list[Session]]:
         """Run the commands and answer them.
 

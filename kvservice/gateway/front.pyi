@@ -35,7 +35,7 @@ class Front:
         count: Callable[[list[tuple[int, int]]], None],
         wake: Callable[[], None],
         prefixes_of: Callable[[Session], list[Prefixes] | None],
-        begin_read: Callable[[], int | None],
+        begin_read: Callable[[], bool],
     ) -> None: ...
     def fileno(self) -> int:
         """Return the epoll descriptor, which is readable when a client socket is ready."""
@@ -68,8 +68,6 @@ class Front:
         databases: Sequence[object],
         read_path: int,
         may_write: bool,
-        now_ms: int,
-        stamp_ms: int,
         wall_clock_ms: int,
         now_s: float,
         arrived_ns: int,
@@ -85,8 +83,8 @@ class Front:
         """Return whether input that was held back waits for a poll."""
     def queued_bytes(self) -> int:
         """Estimate the size of the commands in batches and groups."""
-    def traffic(self) -> tuple[int, int, int, int, int, int]:
-        """Return and reset: keyspace hits and misses; socket reads and bytes read; socket writes and bytes written."""
+    def traffic(self) -> tuple[int, int, int, int]:
+        """Return and reset: socket reads and bytes read; socket writes and bytes written."""
     def lease_counts(self) -> tuple[int, int]:
         """Return and reset: the reads that were answered under a read lease, and those that were batched instead."""
     def flush(self) -> None:

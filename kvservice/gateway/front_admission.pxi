@@ -17,8 +17,6 @@ cdef bint is_allowed(list prefixes, const Command* command, const Specs* specs) 
     cdef Command inner
     if not of_spec:
         return False
-    if command.kind == GET or command.kind == SET:
-        return has_prefix(of_spec, command.key, command.key_size)
     if command.kind == TRANSACTION:
         inner.end = command.text
         for _ in range(command.text_size):

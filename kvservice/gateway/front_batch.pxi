@@ -24,7 +24,7 @@ cdef class CommandBatch:
     cdef readonly list counts
     """(spec number, count) pairs for the commands that have run."""
     cdef readonly list answers
-    """The replies of the writes that have run, except for SETs without options."""
+    """The replies of the writes that have run, as ``SpecTable.answers`` returns them."""
 
     def __dealloc__(self):
         free(self._commands.content)
@@ -85,7 +85,7 @@ cdef class CommandBatch:
         """Whether the commands of all clients in the batch have been processed."""
         return self._next == self.callers
 
-    def run(self, databases: list, now_ms: int, stamp_ms: int, wall_clock_ms: int, until_ns: int) -> tuple[list, list]:
+    def run(self, databases: list, wall_clock_ms: int, until_ns: int) -> tuple[list, list]:
         """Run the commands and buffer the replies; short replies are sent by the next ``Front.flush``.
 
         Return the commands that need the general path after all, as (session, RESP bytes), and the sessions that
@@ -103,9 +103,8 @@ cdef class CommandBatch:
         cdef Buffer* out
         cdef long long started_ns = 0
         front._databases = databases
-        if calls is not None:
-            calls.until_ns = until_ns
-        front._begin_fast_path(0, now_ms, stamp_ms, wall_clock_ms)
+        calls.until_ns = until_ns
+        front._begin_fast_path(0, wall_clock_ms)
         try:
             while self._next < self.callers and not (rest and self.writes):
                 caller = self._transports[self._next]
@@ -146,13 +145,13 @@ cdef class CommandBatch:
                     rest.append((transport._session, self._commands.content[stopped:end]))
                 front._leave_batch(transport, counted)
                 at = end
-                if self.writes and self._next % CALLERS_TIMED == 0 and calls is not None and calls.is_overdue():
+                if self.writes and self._next % CALLERS_TIMED == 0 and calls.is_overdue():
                     break
         finally:
-            front._finish_fast_path()
+            fast_path.finish()
             self.begun_reply, fast_path.begun_reply = fast_path.begun_reply or b"", None
             self.counts = taken(&fast_path.ran)
-            self.answers = calls.answers() if self.writes and calls is not None else []
+            self.answers = calls.answers() if self.writes else []
         if self._next == self.callers:
             self._transports = []
         return rest, counted

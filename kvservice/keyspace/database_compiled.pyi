@@ -2,8 +2,5 @@
 
 from typing import Any
 
-def is_covered(prefixes: tuple[Any, ...], key: bytes) -> bool:
-    """Return whether a key starts with one of the prefixes, or matches a function among them (node/acl/prefixes)."""
-
 def slots_in_use(tables: list[Any], slot_range: int, unused: object) -> list[int]:
     """Return the slots of a range that have a table of their own, of values or of expiry times."""

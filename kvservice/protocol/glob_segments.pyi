@@ -1,6 +1,6 @@
-"""Matches names against a glob pattern that protocol/glob has split at its stars."""
+"""Matches names against a glob pattern that protocol/glob has split at its stars, or against prefixes."""
 
-from typing import final
+from typing import Any, final
 
 @final
 class Segments:
@@ -8,3 +8,6 @@ class Segments:
 
     def __init__(self, segments: tuple[tuple[bytes, ...], ...]) -> None: ...
     def __call__(self, name: bytes, /) -> bool: ...
+
+def is_covered(prefixes: tuple[Any, ...], key: bytes) -> bool:
+    """Return whether a key starts with one of the prefixes, or matches a function among them (node/acl/prefixes)."""

@@ -1,8 +1,9 @@
 # cython: boundscheck=False, wraparound=False, binding=False
-"""Matches names against a glob pattern that protocol/glob has split at its stars."""
+"""Matches names against a glob pattern that protocol/glob has split at its stars, or against prefixes."""
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
+from libc.string cimport memcmp
 
 cdef extern from "Python.h":
     void* item_of "PyTuple_GET_ITEM"(object items, Py_ssize_t at) noexcept
@@ -57,3 +58,22 @@ cdef inline bint _begins_with(const unsigned char* name, tuple segment) noexcept
         if item[0] != name[at] if PyBytes_GET_SIZE(<object>item_of(segment, at)) == 1 else not item[name[at]]:
             return False
     return True
+
+
+cdef bint has_prefix(tuple prefixes, const char* key, Py_ssize_t size) noexcept:
+    """Return whether a key starts with one of the prefixes, or matches a function among them (node/acl/prefixes)."""
+    cdef Py_ssize_t length
+    for prefix in prefixes:
+        if type(prefix) is not bytes:
+            if prefix(key[:size]) is not None:
+                return True
+            continue
+        length = PyBytes_GET_SIZE(prefix)
+        if length <= size and memcmp(key, PyBytes_AS_STRING(prefix), length) == 0:
+            return True
+    return False
+
+
+def is_covered(tuple prefixes not None, bytes key not None):
+    """``has_prefix`` for Python."""
+    return has_prefix(prefixes, key, len(key))

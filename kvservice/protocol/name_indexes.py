@@ -29,7 +29,7 @@ _WILDCARD: Final = re.compile(rb"[*?]")
 
 
 class PrefixIndex(MutableMapping[bytes, V]):
-    """A mapping whose keys are prefixes. keyspace/database_compiled reads its attributes."""
+    """A mapping whose keys are prefixes."""
 
     def __init__(self) -> None:
         self.by_prefix: dict[bytes, V] = {}

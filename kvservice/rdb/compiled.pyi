@@ -52,7 +52,7 @@ class Meter:
         """Measure the records of keys."""
 
 class Storing:
-    """Stores the keys of one command of an import in a database with no watchers, blocked clients or sorted index."""
+    """Stores the keys of one command of an import in a database with no watchers or blocked clients."""
 
     def __init__(
         self, db: Database, thresholds: EncodingLimits, node_limits: tuple[int, int], key_bytes_max: int,

@@ -6,26 +6,19 @@ The .pxi files of this folder are included at the end. Readers raise ValueError 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.float cimport PyFloat_FromString
-from cpython.list cimport PyList_GET_ITEM
-from cpython.object cimport PyObject
 from libc.math cimport signbit
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
 from kvservice.protocol.integers cimport digits_before, spells_integer
-from kvservice.keyspace.database_compiled cimport (
-    Found, Pending, commit, look_up, nothing_pending, slot_at, store, string_cost,
-)
 from kvservice.structures.entries cimport Id, id_of, number_of, packed as packed_entry
 from kvservice.structures.listpack_sizes cimport backlen_bytes, element_bytes, integer_element_bytes
 
 from kvservice import structures
 from kvservice.rdb import lzf
 from kvservice.rdb.lzf import compress, expanded
-from kvservice.keyspace import database
 from kvservice.keyspace.pausing import pause
 
 cdef object Hash = structures.Hash, List = structures.List, Set = structures.Set, SortedSet = structures.SortedSet
-cdef object NO_VALUES = database.NO_VALUES, NO_EXPIRY_TIMES = database.NO_EXPIRY_TIMES
 
 cdef enum:  # types of values, and of the nodes of a list, as in values.py
     SET = 2

@@ -48,7 +48,7 @@ SCRIPTS_ARE_ORDERED_BY_USE: Final = 3
 REQUEST_IDS_HAVE_TIMES: Final = 3
 """The time of every request id is 0."""
 BLOCKED_CLIENTS_HAVE_ONE_ORDER: Final = 3
-"""Their order depends on whether compiled code ran a SET, so the compiled replay takes only what it took then."""
+"""Their order depends on whether compiled code ran a SET, which state_machine/released_sets reproduces."""
 PUTTING_BACK_KEEPS_DATABASE: Final = 3
 """After the elements of a dead node's clients are put back, the entry goes on in the database of the last one."""
 MISSING_DATABASE_STOPS_NODE: Final = 3

@@ -1,13 +1,9 @@
-"""Loops over the keys of a database, and the replay of log entries. The .pxd file has what the front uses."""
+"""The replay of log entries. The .pxd file has what the front uses."""
 
 from collections.abc import Callable
 
-from kvservice.keyspace.database import Database
 from kvservice.protocol.table import Args
 from kvservice.state_machine.machine import Machine
-
-def set_all(db: Database, texts: list[bytes]) -> None:
-    """Do what SET does for each key and text, which alternate. It checks no slots, and takes no stand-in."""
 
 class Replayer:
     """Applies the commands of a log entry for which no client waits here."""

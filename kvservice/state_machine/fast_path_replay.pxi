@@ -5,7 +5,6 @@ cdef enum:
     REPLAYED_ARGUMENTS_MAX = 1024
     # Input between two chances to pause, as in protocol/payload.
     PIECE_BYTES = 16 * 1024
-    PREFETCHED_COMMANDS = 32
     PREFETCHED_KEY_BYTES_MAX = 256
 
 
@@ -16,6 +15,7 @@ cdef class Replayer:
     cdef object _run_in_python
     cdef SpecTable _calls
     cdef dict _known  # LoggedCommand by name
+    cdef bytes _name  # of the command that was parsed last
     cdef bytearray _owned  # ``SpecTable.usable_slots``, which only a command without keys replaces
 
     def __init__(self, machine, run_in_python):
@@ -24,6 +24,7 @@ cdef class Replayer:
         self._run_in_python = run_in_python
         self._calls = SpecTable(machine, [], None)
         self._known = {}
+        self._name = b""
 
     def run(self, bytes payload, Py_ssize_t start, db) -> tuple[int, int]:
         """Apply the commands from offset ``start``; return the offset of the first one left, and the database."""
@@ -31,14 +32,8 @@ cdef class Replayer:
         cdef const char* at = first + start
         cdef const char* end = first + PyBytes_GET_SIZE(payload)
         cdef const char* paused_at = at
-        cdef const char* prefetched_to = at
-        cdef const char* stored
-        cdef bytes name = b""
-        cdef Command command
-        cdef list args
+        cdef list commands, args
         machine = self._machine
-        # Of older entries, only the leading SETs of database 0 run here, so that they replay as released. There, SET's
-        # function marks its key as ready for blocked clients, and a command may leave another database selected.
         cdef bint is_corrected = machine.tables.level >= BLOCKED_CLIENTS_HAVE_ONE_ORDER
         self._owned = self._calls.usable_slots()
         self._calls.until_ns = machine.slice_until_ns
@@ -50,27 +45,61 @@ cdef class Replayer:
                 if at - paused_at >= PIECE_BYTES:
                     paused_at = at
                     pause()
-                if (is_corrected or not db) and cut(at, end, &ANY_SET, &command) == SET:
-                    stored = _store(database, self._owned, at, end)
-                    if stored > at:
-                        at = stored
-                        continue
                 if not is_corrected:
+                    if db or not self._run_released_set(database, &at, end):
+                        break
+                    continue
+                commands = self._next_commands(database, &at, end)
+                if not commands:
                     break
-                if at >= prefetched_to:
-                    prefetched_to = _prefetch_ahead(database, at, end)
-                args = _arguments_at(&at, end, name)
-                if args is None:
-                    break
-                name = args[0]
-                if not self._run(database, args):
-                    db = self._run_in_python(db, [args])
-                    database = machine.databases[db]
-                    self._owned = self._calls.usable_slots()
+                for args in commands:
+                    if not self._run(database, args):
+                        db = self._run_in_python(db, [args])
+                        database = machine.databases[db]
+                        self._owned = self._calls.usable_slots()
         finally:
             budget.left = left
         self._add_to_digest()
         return at - first, db
+
+    cdef list _next_commands(self, object database, const char** place, const char* end):
+        """Parse a few commands and advance ``place``. Prefetch the first argument of each, which is usually a key."""
+        cdef Text[GROUP] keys
+        cdef const char* start = place[0]
+        cdef list commands = [], args
+        cdef Py_ssize_t key_count = 0
+        while place[0] < end and place[0] - start < PIECE_BYTES and len(commands) < GROUP:
+            args = _arguments_at(place, end, self._name)
+            if args is None:
+                break
+            commands.append(args)
+            self._name = <bytes>args[0]
+            # An import's first argument can have megabytes.
+            if len(args) > 1 and PyBytes_GET_SIZE(args[1]) <= PREFETCHED_KEY_BYTES_MAX:
+                keys[key_count] = Text(PyBytes_AS_STRING(args[1]), PyBytes_GET_SIZE(args[1]))
+                key_count += 1
+        _prefetch(database, keys, key_count)
+        return commands
+
+    cdef bint _run_released_set(self, object database, const char** place, const char* end) except -1:
+        """Apply a SET without options below BLOCKED_CLIENTS_HAVE_ONE_ORDER, and advance ``place``; False for others.
+
+        In those releases, only the leading SETs of database 0 ran here, and no blocked client was served after them.
+        """
+        cdef const char* at = place[0]
+        cdef list args = _arguments_at(&at, end, self._name)
+        if args is None or len(args) != 3 or args[0].upper() != b"SET":
+            return False
+        cdef LoggedCommand known = self._simple(args)
+        if self._owned is not None and self._owned_slot(known, args) == NO_SLOT:
+            return False
+        if database.blocked_clients is None:
+            self._apply(database, known, args)
+        else:
+            with reported_as_released(database, args[1]):
+                self._apply(database, known, args)
+        place[0] = at
+        return True
 
     cdef bint _run(self, object database, list args) except -1:
         """Apply a command; False, with nothing changed, if it is left to Python."""
@@ -91,7 +120,7 @@ cdef class Replayer:
                 self._owned = self._calls.usable_slots()
         elif not self._transact(database, args):
             return False
-        if self._calls._waits.ready:
+        if self._calls._ready:
             self._calls._ready_keys.serve()
         return True
 
@@ -176,17 +205,6 @@ cdef class Replayer:
         return known if known.is_simple and known.spec.count_min <= len(args) <= known.spec.count_max else None
 
 
-cdef const char* _store(object database, bytearray owned, const char* at, const char* end) except NULL:
-    """Run the next few SETs without options, up to one of a foreign slot; return where the next command begins."""
-    cdef FastPath path = FastPath.__new__(FastPath)
-    path.owned = owned
-    path.begin(database, 0, 0, NO_USE)
-    try:
-        return path.store(at, end)
-    finally:
-        path.finish()
-
-
 cdef Py_ssize_t _count_at(const char** place, const char* end) noexcept:
     """Read the number of a command's arguments and advance ``place``; 0 if it is not canonical, or too large."""
     cdef const char* at = place[0] + 1
@@ -200,29 +218,6 @@ cdef Py_ssize_t _count_at(const char** place, const char* end) noexcept:
         return 0
     place[0] = at + 2
     return count
-
-
-cdef const char* _prefetch_ahead(object database, const char* at, const char* end) except NULL:
-    """Prefetch the first argument of the next commands, which is usually a key; return where they end."""
-    cdef Command[PREFETCHED_COMMANDS] commands
-    cdef unsigned[PREFETCHED_COMMANDS] slots
-    cdef const char* text
-    cdef Py_ssize_t size, count, position
-    cdef int found = 0
-    for _ in range(PREFETCHED_COMMANDS):
-        count = _count_at(&at, end) if at < end else 0
-        if not count:
-            break
-        for position in range(count):
-            if read_bulk(&at, end, INT64_MAX >> 8, &text, &size) != 1:
-                return end
-            # An import's first argument can have megabytes.
-            if position == 1 and size <= PREFETCHED_KEY_BYTES_MAX:
-                commands[found].kind, commands[found].key, commands[found].key_size = CALL, text, size
-                slots[found] = slot_at(text, size)
-                found += 1
-    _prefetch(database.values, database.expires, commands, slots, found)
-    return at
 
 
 cdef list _arguments_at(const char** place, const char* end, bytes last_name):

@@ -9,19 +9,17 @@ from kvservice.state_machine.call_state cimport CallState
 cdef enum Kind:
     OTHER = -1  # some other command, or no command in its canonical encoding
     CUT = 0  # the bytes end before the command does
-    GET = 1
-    SET = 2
-    CALL = 3  # a command in the spec table, run by its Python function
-    POP = 4  # a command in the spec table that blocks if it finds nothing, with these arguments
-    TRANSACTION = 5  # MULTI, commands of the kinds GET, SET and CALL, and EXEC
+    CALL = 1  # a command in the spec table, run by its Python function
+    POP = 2  # a command in the spec table that blocks if it finds nothing, with these arguments
+    TRANSACTION = 3  # MULTI, commands of the kind CALL, and EXEC
 
 cdef enum:
     SPECS_MAX = 320
     PLACES = 1024  # size of the hash table of names; a power of two
     NAME_MAX = 24
-    PING_SPEC = 2  # after those of GET and SET
-    MULTI_SPEC = 3
-    EXEC_SPEC = 4
+    PING_SPEC = 0
+    MULTI_SPEC = 1
+    EXEC_SPEC = 2
     MULTI_BYTES = 15  # in RESP
     EXEC_BYTES = 14
 
@@ -67,8 +65,8 @@ cdef struct Tally:
 cdef struct Bounds:
     Py_ssize_t key_bytes_max
     Py_ssize_t text_bytes_max
-    const Specs* specs  # the commands that are accepted as CALL; none if NULL
-    bint takes_transactions  # requires ``specs``
+    const Specs* specs  # the commands that are accepted as CALL
+    bint takes_transactions
 
 
 cdef struct Command:
@@ -171,6 +169,7 @@ cdef class SpecTable:
     cdef list _failures
     cdef object _ready_keys
     cdef object _waits
+    cdef dict _ready  # ``_waits.ready``
     cdef object _note_slow
     cdef object session  # the client whose commands are running
     cdef bytes wait_name  # if the log has the running command as a REDAN.WAIT, the name of that; otherwise None

@@ -19,7 +19,7 @@ class SpecTable:
     def __init__(
         self, machine: Machine, commands: Sequence[CommandSpec], note_slow: Callable[..., object] | None
     ) -> None:
-        """GET, SET, MGET, PING, MULTI and EXEC come first. ``note_slow`` gets spec, args, microseconds and session."""
+        """PING, MULTI and EXEC come first. ``note_slow`` gets spec, args, microseconds and session."""
 
     def enable(self, batched: list[bool], checked: list[bool]) -> None:
         """Accept some commands and no others, and mark those that admission has to check. Each spec has a flag."""

@@ -24,8 +24,8 @@ def _replace_commands(**replacements) -> None:
     CommandSpec.__post_init__ = finish_changed_spec
 
 
-def _run_commands_by_their_functions() -> None:
-    """Keep compiled code from running GET and SET itself, past a bug. Call it after ``_replace_commands``."""
+def _take_general_path() -> None:
+    """Keep all commands on the general path. Call it after ``_replace_commands``."""
     from kvservice.gateway.connection import Connection
     from kvservice.state_machine.machine import Machine
 
@@ -65,7 +65,7 @@ def writes_go_wrong() -> None:
         mset=lambda run, context, args: run(context, args[:-2]),
         set=lambda run, context, args: run(context, [*args[:-1], b"2000"] if b"PX" in args else args),
     )
-    _run_commands_by_their_functions()
+    _take_general_path()
 
 
 def reads_join_proposed_entries() -> None:
@@ -87,7 +87,7 @@ def lease_is_checked_once_for_a_poll() -> None:
     from kvservice.gateway.gate import Gate
 
     assert hasattr(Gate, "_begin_read")
-    Gate._begin_read = lambda gate: gate._machine.clock.now_ms
+    Gate._begin_read = lambda _gate: True
 
 
 def read_lease_is_checked_before_the_sockets_are_read() -> None:
@@ -194,7 +194,7 @@ def one_node_diverges() -> None:
     """The node n2 stores something else than the others, and says so in its replies."""
     if "n2" in sys.argv:
         _replace_commands(rpush=lambda run, context, args: run(context, [*args, args[-1]]))
-        _run_commands_by_their_functions()
+        _take_general_path()
 
 
 def tracking_remembers_one_key_of_a_command() -> None:

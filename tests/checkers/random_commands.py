@@ -138,7 +138,7 @@ class RandomCommands:
         self._mixable_types = sorted(chosen - {"hll"}) or ["string"]
         left_out = {f"{{{key_type}}}" for key_type in KEY_TYPES if key_type not in chosen}
         self._forms = [form for form in self._all_forms if left_out.isdisjoint(form)]
-        # Runs of plain GET and SET take a path of their own.
+        # Runs of plain GET and SET are the most common load.
         self._forms += [["SET", "{string}", "{value}"], ["GET", "{string}"]] * self.random.choice([0, 20])
 
     def all_keys(self) -> list[str]:

@@ -52,7 +52,7 @@ async def logged_in(node: LocalServer, rules: str):
 
 def some_command(rng: random.Random, specs) -> list[bytes]:
     """Return a command that the compiled server knows. Every argument looks like a key, usually an allowed one."""
-    spec = rng.choice(specs[:4] if rng.random() < 0.4 else specs)
+    spec = rng.choice([spec for spec in specs if spec.name in ("get", "set")] if rng.random() < 0.3 else specs)
     count = min(spec.arity_max, spec.arity_min + rng.choice([0, 0, 1, 2, 4]))
     name = spec.name.encode().split(b"|")
     return [*name, *[rng.choice(KEYS[:2] if rng.random() < 0.7 else KEYS) for _ in range(count - len(name))]]

@@ -9,7 +9,7 @@ Guarantees: the same bytes as Redis after the same commands. No argument is chan
 cimport cython
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_FromStringAndSize, PyByteArray_Resize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from kvservice.keyspace.database_compiled cimport bytes_of
+from kvservice.keyspace.string_buffers cimport bytes_of
 from libc.math cimport INFINITY, sqrt
 from libc.stdint cimport INT64_MIN, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy, memmove, memset

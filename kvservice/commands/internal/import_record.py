@@ -31,12 +31,12 @@ from kvservice.commands.base.absolute_times import check_import
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants, commands_from, transaction_fields
 from kvservice.commands.internal.importing import UNLIMITED
+from kvservice.commands.strings.strings import set_pairs
 from kvservice.errors import ImportRefused
 from kvservice.keyspace.pausing import paced
 from kvservice.protocol.payload import groups_of
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import EVERY_KEY, NAME_OF, Args, CheckedAs, CommandSpec, CommandTable
-from kvservice.state_machine import fast_path
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.imports import ImportTable, RunningImport
@@ -146,14 +146,14 @@ def may_be_packed(spec: CommandSpec) -> bool:
 @command.internal(PACKED, 2, "write denyoom", with_table=True, checked_as=AS_RESTORE)
 def _run_packed(table: CommandTable, ctx: Context, args: Args) -> Reply:
     failures: list[Reply] = []
-    # The compiled loop checks no slots.
+    # ``set_pairs`` checks no slots.
     owns_all_slots = ctx.tables.of(ShardTable).owned is None
     done = 0
     for commands in paced(groups_of(bytes(args[1]))):
         for name, group in groupby(commands, NAME_OF):
             alike = [*group]
             if name == b"SET" and owns_all_slots and max(map(len, alike)) == 3:
-                fast_path.set_all(ctx.db, [text for args in alike for text in args[1:]])
+                set_pairs(ctx, [name, *[text for args in alike for text in args[1:]]])
             else:
                 for index, reply in enumerate(ctx.call_alike(table.by_name[name], alike), done):
                     if isinstance(reply, ErrorReply):

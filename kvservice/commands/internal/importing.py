@@ -212,7 +212,7 @@ def _check_owned(ctx: Context, keys: Iterable[bytes]) -> None:
 def _storing(ctx: Context, run: _Import) -> Storing | None:
     """Return the compiled loop over the keys; None for a speculation, or if a listener needs an event per key."""
     db, limits = ctx.db, ctx.thresholds
-    listeners = (ctx.on_event, db.watches, db.blocked_clients, db.notifications, db.order)
+    listeners = (ctx.on_event, db.watches, db.blocked_clients, db.notifications)
     if type(db) is not Database or any(listener is not None for listener in listeners):
         return None
     return Storing(

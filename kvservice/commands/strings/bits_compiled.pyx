@@ -10,7 +10,7 @@ from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
 from kvservice.protocol.integers cimport spells_integer
-from kvservice.keyspace.database_compiled cimport bytes_of
+from kvservice.keyspace.string_buffers cimport bytes_of
 
 from kvservice.commands.base.arguments import BAD_BIT_OFFSET, NOT_AN_INTEGER, SYNTAX_ERROR
 from kvservice.errors import RequestError

@@ -37,22 +37,18 @@ from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.keyspace.slots import slot_of
 from kvservice.node.master_switches import MessageFor
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
-from kvservice.protocol.glob import literal_start
 from kvservice.protocol.name_indexes import PatternIndex
 from kvservice.protocol.reply import ErrorReply, Pending, PushReply, Reply, Several
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables.notifications import EVERY_KEY
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.subscriptions import CHANNEL, PATTERN, SHARD, Subscriptions
 
 RETRY_SECONDS: Final = 0.2
 NAMES_MAX: Final = 1000
 """Channels and patterns per internal command."""
-FILTERED_NAMES_MAX: Final = 64
-"""With more subscribed names than this, publishing every keyspace notification is cheaper than filtering them."""
 WORDS: Final = {CHANNEL: b"subscribe", PATTERN: b"psubscribe", SHARD: b"ssubscribe"}
 LEAVING_WORDS: Final = {CHANNEL: b"unsubscribe", PATTERN: b"punsubscribe", SHARD: b"sunsubscribe"}
 SUBSCRIBING: Final = {
@@ -156,7 +152,6 @@ class PubSub:
         self._shards = machine.tables.of(ShardTable)
         self._shards.on_change.append(self._leave_moved_channels)
         machine.context.publish = self.publish
-        machine.notifications.subscribed_prefixes = self._subscribed_prefixes
 
     # -- subscribing --------------------------------------------------------------------------------------------------
 
@@ -497,20 +492,6 @@ class PubSub:
             for session in [*sessions]:
                 if (message := message_for(session, subscription)) is not None:
                     self._send([session], [with_string(with_string(head, channel), message)])
-
-    def _subscribed_prefixes(self, head: bytes | None, channels: list[bytes]) -> tuple[bytes, ...]:
-        """Return the prefixes of the keys whose notifications have a subscriber here (tables/notifications)."""
-        if len(self._subscribers) > FILTERED_NAMES_MAX:
-            return EVERY_KEY
-        if any(CHANNEL + channel in self._subscribers or self._patterns.matching(channel) for channel in channels):
-            return EVERY_KEY
-        if head is None:
-            return ()
-        starts = [literal_start(pattern) for pattern in self._patterns]
-        if any(map(head.startswith, starts)):
-            return EVERY_KEY
-        starts += [name[1:] for name in self._subscribers if name.startswith(CHANNEL)]
-        return tuple(start[len(head) :] for start in starts if start.startswith(head))
 
     def _send(self, subscribers: Iterable[Session], arrays: list[bytes]) -> None:
         """Send messages to some clients. They are RESP without the first byte, which depends on the protocol."""

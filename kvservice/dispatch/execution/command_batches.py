@@ -30,7 +30,7 @@ from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.call_modes import SLICED, TOP_LEVEL
 from kvservice.state_machine.machine import Machine
 
-NAMES: Final = (b"GET", b"SET", b"PING", b"MULTI", b"EXEC")
+NAMES: Final = (b"PING", b"MULTI", b"EXEC")
 """The commands that compiled code runs without calling their Python function."""
 
 
@@ -71,7 +71,7 @@ class CommandBatchRunner:
             until_ns = started_ns + self._turn.budget_ns
             self._long_entries.is_in_batch = True
             # The entry's time also serves as that of the keys' use, which saves reading the clock.
-            rest, counted = batch.run(machine.databases, stamp_ms, stamp_ms, stamp_ms, until_ns)
+            rest, counted = batch.run(machine.databases, stamp_ms, until_ns)
             self._long_entries.is_in_batch = False
             self.count(batch.counts, started_ns, batch.arrived_ns)
             if rest:
@@ -128,7 +128,7 @@ class CommandBatchRunner:
         wall_clock_ms = self._wall_clock_ms()
         clock.now_ms = now_ms = wall_clock_ms if wall_clock_ms > clock.stamp_ms else clock.stamp_ms
         until_ns = self._turn.until_ns or started_ns + self._turn.budget_ns
-        rest, counted = batch.run(self._machine.databases, now_ms, clock.stamp_ms, now_ms, until_ns)
+        rest, counted = batch.run(self._machine.databases, now_ms, until_ns)
         self.count(batch.counts, started_ns, batch.arrived_ns)
         if counted:
             _end_for(counted)

@@ -25,10 +25,10 @@ from kvservice.dispatch.scripts.ports import Host
 from kvservice.dispatch.scripts.refusals import KEEPS_TOO_MUCH, UNKNOWN, NoRoom, Refusals, TooMuchWritten
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
 from kvservice.errors import OutOfMemory, RedanError, RequestError
-from kvservice.keyspace.database_compiled import is_covered
 from kvservice.keyspace.slots import slot_of
 from kvservice.node.acl.prefixes import EVERY_KEY, Prefixes, PrefixesBySpec
 from kvservice.observability.stats import Stats
+from kvservice.protocol.glob_segments import is_covered
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, unknown_command

@@ -181,8 +181,8 @@ class BlockedClientTable:
         """The number of keys of all waits."""
         self.due_ms = NEVER_MS
         """The earliest deadline."""
-        self.ready: dict[Place, None] = {}
-        """Keys that may have become ready since ``serve`` last ran, in order. Empty between entries."""
+        self.ready: Final[dict[Place, None]] = {}
+        """Keys that may have become ready since ``serve`` last ran, in order. Compiled code holds this object."""
         self.lost_keys: dict[Place, None] = {}
         """Awaited keys that were deleted or changed their type, in order. Empty between entries."""
         self.are_together = False
@@ -376,8 +376,7 @@ class BlockedClientTable:
     def is_affected_by(self, value: object) -> bool:
         """Return whether storing or removing this value must be reported by ``filled`` and ``lost``.
 
-        No client waits for a string, and compiled code does not report them. If Python did, the order of serving would
-        depend on which of the two ran. Before feature level 3 it does, because those entries replay as released.
+        No client waits for a string. Before feature level 3 strings count too: those entries replay as released.
         """
         return type(value) in COLLECTIONS or not self.is_order_shared()
 
@@ -416,7 +415,8 @@ class BlockedClientTable:
         db = context.db
         index, stamp_ms = context.index, context.clock.stamp_ms
         while self.ready:
-            ready, self.ready = self.ready, {}
+            ready = [*self.ready]
+            self.ready.clear()
             for place in ready:
                 for wait in self._in_turn(place):
                     pause()

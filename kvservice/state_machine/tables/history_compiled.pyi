@@ -38,9 +38,6 @@ class Recorder:
     def add(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
         """Record an event, after the key has changed."""
 
-    def add_set(self, db_index: int, key: bytes, value: Value, old: Value | None) -> None:
-        """Do what ``capture`` and ``add`` do for a SET, whose caller has both values at hand."""
-
     def _forget(self) -> None:
         """Drop all changes."""
 

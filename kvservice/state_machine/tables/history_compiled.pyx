@@ -11,7 +11,7 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.string cimport memcmp
-from kvservice.keyspace.database_compiled cimport slot_at
+from kvservice.keyspace.slots cimport slot_at
 
 cdef extern from *:
     void prefetch "__builtin_prefetch"(const void *place) noexcept nogil
@@ -148,15 +148,6 @@ cdef class Recorder:
             now = before = None
             self._before = {}
         self._append(db.index, kind, name, key, now, before)
-
-    def add_set(self, db_index, bytes key, value, old):
-        """Do what ``capture`` and ``add`` do for a SET, whose caller has both values at hand."""
-        self._follow_entry()
-        now, before = _kept(value), _kept(old)
-        previous = self._before.get(db_index) if self._before else None
-        if previous is not None and key in <dict>previous:
-            before, previous[key] = previous[key], now
-        self._append(db_index, b"$", b"set", key, now, before)
 
     cdef int _append(self, int db, object kind, object name, object key, object now, object before) except -1:
         if self._count == self._capacity:

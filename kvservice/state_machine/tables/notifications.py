@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from kvservice.keyspace.events import BY_EVENT, BY_KEY, EXPIRED, MISSED, NEW, STRING, WHOLE, classes_of
+from kvservice.keyspace.events import BY_EVENT, BY_KEY, EXPIRED, MISSED, NEW, WHOLE, classes_of
 from kvservice.state_machine.tables.history import History
 from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
 from kvservice.state_machine.tables.subscriptions import CHANNEL
@@ -32,8 +32,6 @@ NEVER_MS: Final = 1 << 62
 OF_KEY: Final = b"__keyspace@%d__:%b"
 OF_EVENT: Final = b"__keyevent@%d__:%b"
 """The channels of a database."""
-EVERY_KEY: Final = (b"",)
-"""The prefix list that matches every key."""
 
 
 class NotificationTable:
@@ -138,11 +136,6 @@ class Notifications:
         self._expired_keys = 0
         self.on_miss: Callable[[int, bytes], None] = unconnected()
         """Called with the database and key when a command of this node's clients misses a key."""
-        self.subscribed_prefixes: Callable[[bytes | None, list[bytes]], tuple[bytes, ...]] = unconnected(
-            lambda _head, _channels: EVERY_KEY
-        )
-        """Returns the key prefixes whose events a local subscriber may receive. Its arguments are the common start of
-        the keyspace channels, or None, and the keyevent channels."""
 
     def follow(self) -> None:
         """Apply the switches of the table."""
@@ -157,15 +150,6 @@ class Notifications:
         context = self._context
         context.on_event = self.notify if self.table.is_needed else None
         context.on_miss = self._missed if MISSED in self._published else None
-
-    def for_fast_sets(self, db: Database) -> tuple[Callable[..., None] | None, tuple[bytes, ...]]:
-        """For the fast path of SET: return the history's recorder, and the key prefixes that need a notification."""
-        names = [name for kind, name in ((STRING, b"set"), (NEW, b"new")) if kind in self._published]
-        channels = [OF_EVENT % (db.index, name) for name in names if self._by_event]
-        prefixes = (
-            self.subscribed_prefixes(OF_KEY % (db.index, b"") if self._by_key else None, channels) if names else ()
-        )
-        return self.history.add_set if self.history.is_on else None, prefixes
 
     def notify(self, kind: bytes, name: bytes, key: bytes) -> None:
         """Handle an event in the current database; this is ``Context.on_event``."""

@@ -1,4 +1,4 @@
-"""A plain SET notifies the subscribers of its events, and costs nothing extra for keys without subscribers."""
+"""A plain SET notifies the subscribers of its events, and no others."""
 
 from __future__ import annotations
 
@@ -11,35 +11,30 @@ KEYS = ["{t}a:1", "{t}a:2", "{t}b:1", "{t}b"]
 
 
 @pytest.mark.parametrize(
-    ("letters", "subscription", "heard", "told"),
+    ("letters", "subscription", "heard"),
     [
-        ("K$", "PSUBSCRIBE __keyspace@0__:{t}a:*", KEYS[:2], KEYS[:2]),
-        ("K$", "PSUBSCRIBE __keyspace@0__:{t}?:1", [KEYS[0], KEYS[2]], KEYS),
-        ("K$", "PSUBSCRIBE __keyspace@*__:{t}b", KEYS[3:], KEYS),
-        ("K$", "PSUBSCRIBE __keyspace@1__:*", [], []),
-        ("K$", "SUBSCRIBE __keyspace@0__:{t}b", KEYS[3:], KEYS[2:]),
-        ("Kn", "PSUBSCRIBE *", KEYS, KEYS),
-        ("E$", "SUBSCRIBE __keyevent@0__:set", KEYS, KEYS),
-        ("En", "PSUBSCRIBE __keyevent@?__:ne[w]", KEYS, KEYS),
-        ("KEA", "SUBSCRIBE __keyevent@0__:expired", [], []),
-        ("KEx", "PSUBSCRIBE *", [], []),
+        ("K$", "PSUBSCRIBE __keyspace@0__:{t}a:*", KEYS[:2]),
+        ("K$", "PSUBSCRIBE __keyspace@0__:{t}?:1", [KEYS[0], KEYS[2]]),
+        ("K$", "PSUBSCRIBE __keyspace@*__:{t}b", KEYS[3:]),
+        ("K$", "PSUBSCRIBE __keyspace@1__:*", []),
+        ("K$", "SUBSCRIBE __keyspace@0__:{t}b", KEYS[3:]),
+        ("Kn", "PSUBSCRIBE *", KEYS),
+        ("E$", "SUBSCRIBE __keyevent@0__:set", KEYS),
+        ("En", "PSUBSCRIBE __keyevent@?__:ne[w]", KEYS),
+        ("KEA", "SUBSCRIBE __keyevent@0__:expired", []),
+        ("KEx", "PSUBSCRIBE *", []),
     ],
 )
 def test_set_publishes_keyspace_events_only_for_keys_with_subscribers(
-    letters: str, subscription: str, heard: list[str], told: list[str]
+    letters: str, subscription: str, heard: list[str]
 ) -> None:
     node = FakeNode()
     writer, subscriber = node.peer(), node.peer()
     node.run(writer, f"CONFIG SET notify-keyspace-events {letters}", "SET {t}first v")
     node.run(subscriber, subscription)
-    notifications, happened = node.machine.notifications, []
-    tell = notifications.happened
-    notifications.happened = lambda *event: (happened.append(event[-1].decode()), tell(*event))
-    # Replay stores SETs with the same compiled code as the front.
     payload = resp(*[f"SET {key} v" for key in KEYS])
     node.driver.propose(EntryKind.COMMANDS, payload, None)
     node.commit()
     node.turn()
     messages = b"".join(subscriber.taken())
     assert [key for key in KEYS if key.encode() + b"\r\n" in messages] == heard
-    assert happened == told

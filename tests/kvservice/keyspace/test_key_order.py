@@ -66,7 +66,6 @@ def test_sorted_key_index_matches_stored_keys_after_random_commands(seed: int) -
             elif rng.random() < 0.02:
                 db.drop_order()
         machine.begin_entry(turn, 1, START_MS + 40 * turn, b"")
-        # During log replay, plain SETs and DELs run in compiled loops.
         machine.replay(encode_commands(some_commands(rng)), rng.randrange(2))
         machine.end_entry()
         if turn % 5 == 0:

@@ -82,3 +82,23 @@ def test_log_replay_in_c_extension_adds_string_replies_to_digest_as_python_does(
     for value in (b"", b"x", b"\xff" * 5, b"12", b"long" * 1000):
         lines = [[b"RPUSH", b"l", value, value], words("LPOP l"), words("RPOPLPUSH l m"), [b"GETSET", b"k", value]]
         compare(called, compiled, START_MS, [*lines, words("GETDEL k"), words("XADD s * f v")])
+
+
+@pytest.mark.parametrize("write", ["SET", "MSET"])
+@pytest.mark.parametrize(
+    ("before", "is_reported"),
+    [
+        ([], True),
+        (["SET {t}other v"], False),
+        (["SET {t}k short"], False),
+        (["HSET {t}k f v"], True),
+    ],
+)
+def test_string_below_level_3_is_reported_to_blocked_clients_only_where_releases_did(write, before, is_reported):
+    observed = at_level(BLOCKED_CLIENTS_HAVE_ONE_ORDER - 1)
+    replayed(observed, START_MS, [words("REDAN.WAIT.BLPOP n/1/1 0 BLPOP {t}k 0"), *map(words, before)])
+    waits, reported = observed.machine.ready_keys.waits, []
+    waits.filled = lambda _db, key: reported.append(key)
+    replayed(observed, START_MS, [words(f"{write} {{t}}k a-longer-value")])
+    assert reported == [b"{t}k"] * is_reported
+    assert observed.machine.databases[0].blocked_clients is waits

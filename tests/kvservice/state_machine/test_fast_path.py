@@ -1,4 +1,4 @@
-"""The compiled database loops and the methods of Database give the same replies, state, counters and snapshots."""
+"""Replayed SETs, MSET and the methods of Database give the same replies, state, counters and snapshots."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from binascii import crc_hqx
 
 import pytest
 
+from kvservice.commands.strings.strings import set_pairs
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.slots import prefetched_value, slot_of
@@ -14,7 +15,7 @@ from kvservice.keyspace.values import compact
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.name_indexes import PrefixIndex
-from kvservice.state_machine import fast_path
+from kvservice.state_machine.context import Context
 from kvservice.state_machine.machine import Machine
 from tests.harness.sizes import sized
 
@@ -58,8 +59,8 @@ def set_each(db: Database, commands: list[list[bytes]]) -> None:
         db.set(key, compact(text))
 
 
-def set_all(db: Database, commands: list[list[bytes]]) -> None:
-    fast_path.set_all(db, [text for args in commands for text in args[1:]])
+def mset(db: Database, commands: list[list[bytes]]) -> None:
+    set_pairs(Context(db.clock, [db], random.Random), [b"MSET", *[text for args in commands for text in args[1:]]])
 
 
 def accounts(db: Database) -> tuple[object, ...]:
@@ -75,8 +76,8 @@ def has_same_values(ours: Database, theirs: Database) -> bool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(sized(1, 3)))
-@pytest.mark.parametrize("way", ["replay", "set_all"])
-def test_set_commands_leave_same_data_and_counters_in_c_extension_and_python(seed: int, way: str) -> None:
+@pytest.mark.parametrize("way", ["replay", "mset"])
+def test_set_commands_leave_same_data_and_counters_as_the_database(seed: int, way: str) -> None:
     rng = random.Random(seed)
     machine = Machine(TABLE, 1, random.Random)
     machine.begin_entry(1, 1, 1000, b"")
@@ -94,7 +95,7 @@ def test_set_commands_leave_same_data_and_counters_in_c_extension_and_python(see
         if way == "replay":
             machine.replay(encode_commands(commands))
         else:
-            set_all(ours, commands)
+            mset(ours, commands)
         set_each(general, commands)
         assert accounts(ours) == accounts(general)
         if turn % 3 == 0:
@@ -105,7 +106,7 @@ def test_set_commands_leave_same_data_and_counters_in_c_extension_and_python(see
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(sized(1, 3)))
-def test_sets_of_keys_with_ttls_leave_same_data_counters_and_ttls_in_c_extension_and_python(seed: int) -> None:
+def test_sets_of_keys_with_ttls_leave_same_data_counters_and_ttls_as_the_database(seed: int) -> None:
     rng = random.Random(seed)
     clock = Clock()
     clock.now_ms = clock.stamp_ms = 1000
@@ -124,7 +125,7 @@ def test_sets_of_keys_with_ttls_leave_same_data_counters_and_ttls_in_c_extension
         if turn % 2:
             assert [*map(ours.delete, keys)] == [*map(general.delete, keys)]
         else:
-            set_all(ours, [[b"SET", key, b"x"] for key in keys])
+            mset(ours, [[b"SET", key, b"x"] for key in keys])
             set_each(general, [[b"SET", key, b"x"] for key in keys])
         assert accounts(ours) == accounts(general)
         assert ours.changes == general.changes
@@ -149,12 +150,12 @@ class Watch:
         self.told.add(key)
 
 
-def test_writes_in_c_extension_notify_watcher_only_for_watched_keys_and_prefixes() -> None:
+def test_writes_notify_watcher_only_for_watched_keys_and_prefixes() -> None:
     db = Database(0, Clock())
     db.set(b"{t}first", b"v")
     db.saver = db.watches = watch = Watch()
     keys = [b"{t}watched", b"{t}watched too", b"{t}under:1", b"{t}under", b"{t}other"]
-    set_all(db, [[b"SET", key, b"v"] for key in keys])
+    mset(db, [[b"SET", key, b"v"] for key in keys])
     assert watch.told == {b"{t}watched", b"{t}under:1"}
     watch.told.clear()
     assert all(map(db.delete, keys))
