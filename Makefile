@@ -76,7 +76,7 @@ SANITIZED_TESTS = $(addprefix tests/kvservice/commands/,test_common_commands.py 
 SANITIZER_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py rdb/test_values.py scripting/test_libraries.py \
 	scripting/test_sandbox.py structures/test_streams.py structures/test_structures.py grpc/test_fast_path.py \
 	gateway/test_front_against_general_path.py state_machine/tables/test_sets_with_request_ids.py \
-	dispatch/scripts/test_compiled_calls.py) \
+	dispatch/scripts/test_compiled_calls.py structures/test_expiring_hash.py structures/test_integer_sets.py structures/test_lists.py) \
 	$(addprefix tests/kvservice/commands/,base/test_long_double.py base/test_range_replies.py generic/test_scan.py geo hyperloglog strings/test_bits.py) \
 	tests/kvservice/protocol/test_glob.py \
 	$(addprefix tests/persistence/test_,durable.py framing.py) tests/replication/test_unauthenticated_peers.py

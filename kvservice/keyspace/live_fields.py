@@ -42,8 +42,8 @@ class LiveFields:
 
     def has_expired(self, field: bytes) -> bool:
         """Return whether the log has reached a field's deadline. Raise TimestampNeeded."""
-        deadline_ms = self.stored.deadlines.get(field)
-        return deadline_ms is not None and self._clock.is_expired(int(deadline_ms))
+        deadline_ms = self.stored.deadline_of(field)
+        return deadline_ms is not None and self._clock.is_expired(deadline_ms)
 
     def count_expired(self) -> int:
         """Return how many fields are hidden. Raise TimestampNeeded."""
@@ -62,7 +62,8 @@ class LiveFields:
 
     def items(self, first: int = 0, count: int = ALL) -> list[tuple[bytes, bytes]]:
         """Return the live fields among ``count`` positions, with their values. Raise TimestampNeeded."""
-        return [item for item in self.stored.fields.items(first, count) if not self.has_expired(item[0])]
+        items, is_expired = self.stored.items(first, count), self._clock.is_expired
+        return [(field, value) for field, value, time_ms in items if not (time_ms and is_expired(time_ms))]
 
     def copy(self) -> LiveFields:
         """Return a view of a copy. Raise TimestampNeeded now if any read of it would."""

@@ -189,8 +189,9 @@ class RdbWriter:
 
     def _append_deadlines(self, database: int, key: bytes, value: ExpiringHash) -> None:
         self._append(encode_command([b"SELECT", b"%d" % database]))
-        for first in range(0, len(value.deadlines), PIECE):
-            for deadline_ms, items in groupby(value.deadlines.range(first, PIECE), key=itemgetter(1)):
+        deadlines = value.deadlines
+        for first in range(0, len(deadlines), PIECE):
+            for deadline_ms, items in groupby(deadlines.range(first, PIECE), key=itemgetter(1)):
                 names = [name for name, _deadline_ms in items]
                 fields = [b"FIELDS", b"%d" % len(names), *names]
                 self._append(encode_command([b"HPEXPIREAT", key, b"%d" % deadline_ms, *fields]))

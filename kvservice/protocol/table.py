@@ -42,6 +42,9 @@ class SizeOf(Protocol):
     def __call__(self, key: bytes, /) -> int:
         """Return about how many bytes the value at a key takes; 0 if there is none."""
 
+    def copied(self, key: bytes, /) -> int:
+        """Return about how many bytes its elements take in another collection."""
+
     def stored(self, key: bytes, /) -> Any:
         """Return the value that a key has now, or None. Writes that are not applied yet may change it."""
 

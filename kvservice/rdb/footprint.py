@@ -99,7 +99,7 @@ def _stream(rdb_type: int) -> Layout:
 
 
 _EXPIRING_FIELD: Final = (Part(Kind.TEXT, DEADLINE_BYTES, copies=2), Part(Kind.TEXT, HASH_BYTES))
-"""The name is also a member of the sorted set of deadlines."""
+"""In a large hash, the name is also a member of the sorted set of deadlines."""
 _EXPIRING_LISTPACK: Final = Part(Kind.LISTPACK, HASH_BYTES, copies=2)
 
 LAYOUTS: Final[dict[int, Layout]] = {

@@ -1,3 +1,4 @@
-from kvservice.structures.packed cimport Hash, SortedSet, remove_member, value_of
+from kvservice.structures.packed cimport TimedFields
 
-cdef SortedSet _deadlines_of(value)
+cdef class ExpiringHash(TimedFields):
+    pass

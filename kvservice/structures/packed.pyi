@@ -139,7 +139,61 @@ class List(_Collection[bytes]):
         """Remove the elements at ascending positions, visiting each block once."""
 
     def listpack_bytes(self) -> int:
-        """Return the list's size as a listpack, which decides its encoding. Only bulk removals force a recount."""
+        """Return the list's size as a listpack, which decides its encoding."""
+
+class TimedFields:
+    """A hash, and a deadline in ms for some of its fields."""
+
+    def __init__(self, fields: Hash = ...) -> None: ...
+    def __len__(self) -> int: ...
+    @property
+    def fields(self) -> Hash:
+        """Others may add fields and change values here, but not remove any."""
+
+    @property
+    def cost(self) -> int:
+        """Memory in bytes."""
+
+    @property
+    def deadlines(self) -> SortedSet:
+        """The fields that have a deadline, with that as their score. For up to 128 fields it is built on each access.
+
+        Read-only. Its positions differ between nodes, so only its ranks may be used.
+        """
+
+    @property
+    def earliest_ms(self) -> int | None:
+        """The earliest deadline, or None."""
+
+    def deadline_of(self, field: bytes) -> int | None:
+        """Return a field's deadline, or None."""
+
+    def set_deadline(self, field: bytes, deadline_ms: int) -> None:
+        """Set or replace the deadline of a stored field."""
+
+    def persist(self, field: bytes) -> bool:
+        """Remove a field's deadline; return whether it had one."""
+
+    def remove(self, field: bytes) -> bool:
+        """Remove a field; return whether it was stored."""
+
+    def count_due(self, until_ms: float) -> int:
+        """Return how many fields have a deadline at or before ``until_ms``."""
+
+    def first_due(self, until_ms: int, limit: int) -> list[bytes]:
+        """Return up to ``limit`` of those fields, by deadline and then by name."""
+
+    def items(self, first: int = 0, count: int = ...) -> list[tuple[bytes, bytes, int]]:
+        """Return field, value and deadline, or 0 for none, from a position on."""
+
+    def copy(self) -> Self:
+        """Return an independent copy."""
+
+    def digest(self) -> int:
+        """Return a checksum of fields, values, positions and deadlines."""
+
+    def free(self, blocks: int) -> bool:
+        """Free a part of a dropped hash; return whether more is left."""
 
 class SharedList(Generic[_Item]):
     """A list of Python objects whose copies share their pages. Its items must not refer to it."""
@@ -190,8 +244,8 @@ def push_text(t: List, text: bytes, left: bool) -> None:
 def pop_text(t: List, left: bool) -> bytes:
     """Remove and return the element at the head or the tail. Raise IndexError."""
 
-def listpack_bytes(t: List) -> int:
-    """Do what ``List.listpack_bytes`` does."""
+def fits_listpack(t: List, bytes_max: int) -> bool:
+    """Return whether ``listpack_bytes`` is at most ``bytes_max``, which may be negative."""
 
 def update_score(t: SortedSet, key: bytes, score: float) -> bool:
     """Set a member's score; return whether the member is new or had another score."""

@@ -16,11 +16,12 @@ def extend_from(Table target not None, Table source not None, uint32_t first, ui
     cdef uint8_t *p = NULL
     cdef uint8_t *found
     cdef uint8_t *own
+    cdef uint8_t spare[SPELLED]
     cdef uint32_t at
     if target is source or target is within or (not isinstance(valued, Scores) if is_scored else type(target) is not Set):
         raise TypeError("members go to another set, and scores to other scores")
     for at in range(first, min(source.n, first + <uint64_t>count)):
-        found = p = next_row(source, at, p)
+        found = p = next_member(source, at, p, spare)
         if (within is None or find_row(within, p, &found) >= 0) and find_row(target, p, &own) < 0:
             if is_scored:
                 set_score(<Scores>target, -1, NULL, p, score_in(found))
@@ -39,6 +40,7 @@ def combine(Scores target, list sources not None, uint32_t first, uint32_t count
     cdef double own_weight, other_weight, score, current
     cdef uint8_t *p = NULL
     cdef uint8_t *found
+    cdef uint8_t spare[SPELLED]
     cdef uint32_t at, passed = 0
     cdef int64_t position
     cdef Py_ssize_t i
@@ -47,7 +49,7 @@ def combine(Scores target, list sources not None, uint32_t first, uint32_t count
             raise TypeError("a source is another table")
     walked, own_weight = sources[0]
     for at in range(first, min(walked.n, first + <uint64_t>count)):
-        p = next_row(walked, at, p)
+        p = next_member(walked, at, p, spare)
         score = number_or_zero(weighted(walked, p, own_weight, is_counted))
         for i in range(1, len(sources)):
             other, other_weight = sources[i]

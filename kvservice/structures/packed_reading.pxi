@@ -93,29 +93,30 @@ cdef list listed(int form, value, uint32_t first, uint32_t count, bint by_rank):
 
 cdef int read_list(Sink *sink, List t, uint32_t first, uint32_t count) except -1:
     cdef uint32_t i, p, left = min(count, t.n - first) if first < t.n else 0
-    cdef Block *b
+    cdef Run run
     if left:
         i = locate(t, first, &p)
         while left:
-            b = block_at(t, i)
-            while left and p < b.used:
-                emit(sink, <uint8_t *>(b + 1) + p)
-                p += width(<uint8_t *>(b + 1) + p)
+            run = run_at(t, i)
+            while left and p < run.used:
+                emit(sink, run.texts + p)
+                p += width(run.texts + p)
                 left -= 1
             i, p = i + 1, 0
     return 0
 
 cdef int read_rows(Sink *sink, Table t, uint32_t first, uint32_t count) except -1:
+    cdef uint8_t spare[SPELLED]
     cdef uint32_t at
     cdef uint8_t *p = NULL
     for at in range(first, min(t.n, first + <uint64_t>count)):
-        p = next_row(t, at, p)
+        p = next_member(t, at, p, spare)
         emit(sink, p)
     return 0
 
 cdef struct Numbered:
     long long number
-    uint8_t *text
+    uint8_t *text  # NULL if the set stores the number
 
 cdef int compare_numbers(const void *left, const void *right) noexcept nogil:
     return ((<Numbered *>left).number > (<Numbered *>right).number) * 2 - 1
@@ -124,20 +125,24 @@ cdef int read_numbers(Sink *sink, Set t, uint32_t first, uint32_t count) except 
     """Read a set of integers in ascending order."""
     cdef Numbered *numbers = <Numbered *>checked(PyMem_Calloc(t.n + 1, sizeof(Numbered)))
     cdef uint8_t *p = NULL
+    cdef uint8_t spare[SPELLED]
     cdef const char *s
     cdef size_t n
     cdef uint32_t at
-    cdef bint is_sorted = True
+    cdef bint is_ascending = True
     for at in range(t.n):
-        p = numbers[at].text = next_row(t, at, p)
-        s = start(p, &n)
-        spells_integer(s, n, &numbers[at].number)
-        is_sorted &= at == 0 or numbers[at - 1].number < numbers[at].number
-    if not is_sorted:
+        if t.flags & INTEGERS:
+            numbers[at].number = integer_at(t, at)
+        else:
+            p = numbers[at].text = next_row(t, at, p)
+            s = start(p, &n)
+            spells_integer(s, n, &numbers[at].number)
+        is_ascending &= at == 0 or numbers[at - 1].number < numbers[at].number
+    if not is_ascending:
         qsort(numbers, t.n, sizeof(Numbered), compare_numbers)
     try:
         for at in range(first, min(t.n, first + <uint64_t>count)):
-            emit(sink, numbers[at].text)
+            emit(sink, numbers[at].text if numbers[at].text else spelled(numbers[at].number, spare))
     finally:
         PyMem_Free(numbers)
     return 0

@@ -53,8 +53,8 @@ cdef Page *new_page(Packed t) noexcept:
 cdef void share(Packed t, Packed new) noexcept:
     """Give a new collection the blocks of this one."""
     cdef uint32_t i
-    new.blocks, new.heap, new.total, new.encoding = t.blocks, t.heap, t.total, t.encoding
-    new.n, new.first, new.count, new.room = t.n, t.first, t.count, t.room
+    new.blocks, new.heap, new.total = t.blocks, t.heap, t.total
+    new.first, new.count, new.room = t.first, t.count, t.room
     if t.room:
         new.blocks.many = <Block **>checked(PyMem_Malloc(array_bytes(t.room)))
     if is_paged(t):
@@ -155,7 +155,7 @@ cdef Block *remove_cell(Packed t, uint32_t i) noexcept:
     return b
 
 cdef bint free_blocks(Packed t, uint32_t blocks) noexcept:
-    """Do what ``Packed.free`` says. The cost goes on counting what was shared."""
+    """Free some blocks; return whether more are left. Shared pages do not count, and ``heap`` goes on including them."""
     cdef int64_t left = <int64_t>blocks * SHARED_PER_FREED
     cdef uint32_t last
     cdef Block *b
@@ -215,6 +215,10 @@ cdef class SharedList(Packed):
         cdef SharedList new = SharedList.__new__(SharedList)
         share(self, new)
         return new
+
+    def free(self, uint32_t blocks):
+        """Release some items of a dropped list; return whether more are left."""
+        return free_blocks(self, blocks)
 
 
 cdef inline uint32_t checked_position(SharedList items, Py_ssize_t position) except? 0xFFFFFFFF:

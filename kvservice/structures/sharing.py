@@ -13,9 +13,9 @@ _UNSHARED: Final = _references_to_last([object()])
 """The count for an item that only its list refers to. It is measured, because it depends on the version of Python."""
 
 
-def is_last_shared(items: Sequence[object], known_owners: int = 0) -> bool:
-    """Return whether anything refers to the last item, apart from ``items`` and that many other owners.
+def is_last_shared(items: Sequence[object]) -> bool:
+    """Return whether anything refers to the last item, apart from ``items``.
 
     The caller must not hold the item in a local variable: from Python 3.14 on, not every variable is counted.
     """
-    return _references_to_last(items) > _UNSHARED + known_owners
+    return _references_to_last(items) > _UNSHARED

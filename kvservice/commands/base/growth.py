@@ -52,7 +52,7 @@ def copying(spec: CommandSpec, target_at: int = 0) -> CommandSpec:
         if len(keys) < 2:
             return {}
         target = keys.pop(target_at)
-        return {target: sum(map(size_of, set(keys)))}
+        return {target: sum(map(size_of.copied, set(keys)))}
 
     return replace(spec, sizes_after=sizes_after)
 

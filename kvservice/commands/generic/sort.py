@@ -385,7 +385,7 @@ def _sizes_of_result(args: Args, options: SortOptions, size_of: SizeOf) -> dict[
     """Predict the size of the result. Every node also builds one that is only the reply."""
     source = args[1]
     if not options.gets:
-        return {} if options.target is None else {options.target: size_of(source)}
+        return {} if options.target is None else {options.target: size_of.copied(source)}
     patterns = Counter(options.gets)
     if options.target is None and len(patterns) == len(options.gets) <= FEW_PATTERNS:
         return {}  # The reply takes a few references for each element, and shares or copies each value once.
@@ -410,7 +410,7 @@ def _sizes_of_result(args: Args, options: SortOptions, size_of: SizeOf) -> dict[
 def _bytes_found(patterns: Counter[bytes], source: bytes, value: Any, size_of: SizeOf, count: int = 1 << 62) -> int:
     """Return the most that the GET patterns of a SORT find for ``count`` of its elements."""
     parsed = [(Pattern(text), times) for text, times in patterns.items()]
-    size_bytes = sum([times * size_of(source) for pattern, times in parsed if pattern.is_element])
+    size_bytes = sum([times * size_of.copied(source) for pattern, times in parsed if pattern.is_element])
     parsed = [(pattern, times) for pattern, times in parsed if not pattern.is_fixed]
     if size_of.is_changing(source) or len(value) * len(parsed) > LOOKUPS_MAX:
         # Distinct elements find distinct keys.

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import chain
+from math import inf
 from typing import Final, cast
 
 from kvservice.commands.base.random_members import picked
@@ -59,7 +60,7 @@ def some_fields(random_source: RandomSource, fields: Hash | LiveFields, count: i
 
 def _candidates(view: LiveFields) -> tuple[int, bool]:
     """Return how many fields to draw from, and whether they are the last by deadline, among which none has expired."""
-    if len(view.stored.deadlines) == len(view):
+    if view.stored.count_due(inf) == len(view):
         return count_live(view), True
     return len(view), False
 
@@ -91,12 +92,12 @@ def picked_live(random_source: RandomSource, view: LiveFields, count: int) -> It
 
 def _drawn(random_source: RandomSource, view: LiveFields, count: int) -> Pairs:
     size, is_by_deadline = _candidates(view)
-    stored = view.stored
+    deadlines = view.stored.deadlines if is_by_deadline else None
     picks: Pairs = []
     seen: set[bytes] = set()
     while len(picks) < abs(count):
         position = random_source.randrange(len(view) - size, len(view))
-        field = stored.deadlines.names(position, 1)[0] if is_by_deadline else stored.fields.at(position)[0]
+        field = view.stored.fields.at(position)[0] if deadlines is None else deadlines.names(position, 1)[0]
         if (count < 0 or field not in seen) and (value := view.get(field)) is not None:
             seen.add(field)
             picks.append((field, value))

@@ -51,7 +51,7 @@ def with_held_fields(fields: list[tuple[bytes, bytes, int]], count: int) -> list
 
 def hold_fields(value: ExpiringHash) -> None:
     """Hold every deadline of a hash that is not stored."""
-    for name, deadline_ms in value.deadlines.range(0, len(value.deadlines)):
+    for name, deadline_ms in value.deadlines.range(0, len(value)):
         value.set_deadline(name, held_field(int(deadline_ms)))
 
 

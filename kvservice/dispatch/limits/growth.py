@@ -19,8 +19,11 @@ from kvservice.keyspace.values import Value, cost_of
 from kvservice.node.memory_budget import HEADROOM_BYTES_MIN, maxmemory_within
 from kvservice.protocol.payload import logged_database
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.structures import Set
 
 STRING_GROUPS: Final = ("string", "bitmap")
+MEMBER_BYTES: Final = 24
+"""What an integer takes in a large set. In a small one it may take only two bytes."""
 
 
 def excess_bytes_max(limit_bytes: int, process_bytes: int) -> int:
@@ -45,6 +48,11 @@ class StoredSizes:
     def __call__(self, key: bytes, /) -> int:
         """Return about how many bytes the value at a key takes."""
         return _stored_bytes(self.db, key)
+
+    def copied(self, key: bytes, /) -> int:
+        """Return about how many bytes its elements take in another collection."""
+        value = self.db.peek(key, self.db.clock.expired_ms)
+        return max(self(key), MEMBER_BYTES * len(value) if type(value) is Set else 0)
 
     def stored(self, key: bytes, /) -> Value | None:
         """Return the value that a key has now."""

@@ -252,8 +252,8 @@ def test_sorted_set_copy_stays_valid_after_original_is_freed() -> None:
     ]
 
 
-@pytest.mark.parametrize("name", ["Hash", "Set", "SortedSet"])
-def test_object_of_a_table_takes_32_bytes(name: str) -> None:
+@pytest.mark.parametrize("name", ["Hash", "List", "Set", "SortedSet"])
+def test_object_of_a_collection_takes_32_bytes(name: str) -> None:
     # A C method would add a pointer, and the allocator would round that up to 48.
     assert getattr(packed, name).__basicsize__ == 32
 

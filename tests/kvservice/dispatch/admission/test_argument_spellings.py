@@ -8,7 +8,9 @@ from random import Random
 import pytest
 
 from kvservice.commands.generic.keys import destination_database
+from kvservice.dispatch.limits.growth import StoredSizes
 from kvservice.errors import NotWithShards, RequestError
+from kvservice.keyspace.database import Clock, Database
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.state_machine.tables.databases import DatabaseCount
 from tests.harness.inprocess import InProcess
@@ -71,7 +73,7 @@ def parsers_of(spec):
     found = [spec.find_keys, spec.slot_keys, spec.find_level, spec.key_access_of]
     found += [spec.blocking.timeout_ms, spec.blocking.may_wait] if spec.blocking else []
     found += [lambda call: spec.check_growth(call, lambda _key: 0, 1 << 40)] if spec.check_growth else []
-    found += [lambda call: spec.sizes_after(call, lambda _key: 0)] if spec.sizes_after else []
+    found += [lambda call: spec.sizes_after(call, StoredSizes(Database(0, Clock())))] if spec.sizes_after else []
     return [*filter(None, found)]
 
 

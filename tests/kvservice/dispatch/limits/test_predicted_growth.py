@@ -10,6 +10,7 @@ import pytest
 from kvservice.commands.generic.dump import payload_of
 from kvservice.commands.internal import importing
 from kvservice.commands.scripting import functions
+from kvservice.dispatch.limits.growth import StoredSizes
 from kvservice.keyspace.value_types import type_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.rdb import lzf
@@ -161,6 +162,16 @@ def test_copies_of_data_that_a_pending_write_moves_are_counted():
     node.submit(*[f"SORT big BY nosort STORE k{number}" for number in range(40)], peer=peer)
     node.until(lambda: node.fire_timers() or len(peer.replies) == 41)
     assert node.machine.memory.used_bytes < 11 * MB
+
+
+def test_union_of_small_sets_of_integers_is_predicted_at_the_size_of_a_large_set():
+    keys = [b"set%d" % number for number in range(40)]
+    writes = [[b"SADD", key, *[b"%d" % (at * 500 + number) for number in range(500)]] for at, key in enumerate(keys)]
+    node, call = IndexedNode(*writes), [b"SUNIONSTORE", b"union", *keys]
+    sizes = StoredSizes(node.machine.databases[0])
+    predicted = TABLE.spec_for(call).sizes_after(call, sizes)[b"union"]
+    assert node.say(call) == 20_000
+    assert predicted == pytest.approx(sizes(b"union"), rel=0.3)
 
 
 @cache
