@@ -80,7 +80,6 @@ class Platform(NamedTuple):
 class OwnDuties(NamedTuple):
     """The periodic duties that each owner does in its own way. An owner that lacks one says so with None."""
 
-    key_memory: Duty | None
     disk_space: Duty | None
     deleted_files: Duty | None
     snapshots: Duty | None
@@ -162,7 +161,6 @@ class Parts:
         self.duties = Duties(
             platform.on_failed_duty,
             expiry=self.upkeep.expire,
-            key_memory=own.key_memory,
             disk_space=own.disk_space,
             deleted_files=own.deleted_files,
             snapshots=own.snapshots,

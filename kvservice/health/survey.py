@@ -18,10 +18,8 @@ from typing import Final
 
 from kvservice.health.answers import BigKey, KeySurvey, Prefix
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.large_slots import LISTS
-from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.keyspace.key_table import PLACES
 from kvservice.keyspace.value_types import type_of
-from kvservice.keyspace.values import cost_of
 from kvservice.node.commands.memory import key_bytes
 from kvservice.node.components import MachinePort
 
@@ -51,28 +49,27 @@ class KeyWalk:
         self._largest: list[tuple[int, int, bytes]] = []
         """A heap of (size, database, key)."""
         self._prefixes: dict[int, Counter[bytes]] = {}
-        self._batches = ((db, *batch) for db in machine.databases if db.key_count for batch in _batches(db))
+        self._batches = ((db, batch) for db in machine.databases if db.key_count for batch in _batches(db))
 
     def step(self) -> None:
         """Scan for one time slice."""
         began_s = perf_counter()
-        for database, slot, keys in self._batches:
-            if keys:
-                self._examine(database, slot, keys)
+        for database, keys in self._batches:
+            self._examine(database, keys)
             if perf_counter() - began_s >= SLICE_SECONDS:
                 break
         else:
             self.is_complete = True
         self.worked_seconds += perf_counter() - began_s
 
-    def _examine(self, database: Database, slot: int, keys: list[bytes]) -> None:
-        values, largest = database.values[slot], self._largest
+    def _examine(self, database: Database, keys: list[bytes]) -> None:
+        table, largest = database.table, self._largest
         prefixes = self._prefixes.get(database.index) or Counter()
         for key in keys:
-            if (value := values.get(key)) is None:
+            if (cost := table.cost_at(key)) < 0:
                 continue
             self._examined += 1
-            size = len(key) + cost_of(value)
+            size = len(key) + cost
             if len(largest) < SHOWN:
                 heappush(largest, (size, database.index, key))
             elif size > largest[0][0]:
@@ -87,27 +84,23 @@ class KeyWalk:
         """Return the results. The keys are looked up again, so a deleted key is not shown."""
         big, now_ms = [], max(now_ms, self._machine.context.clock.stamp_ms)
         for _, db, key in self._largest:
-            database, slot = self._machine.databases[db], slot_of(key)
+            database = self._machine.databases[db]
             if (size := key_bytes(database, key)) is not None:
-                deadline_ms = database.expiry_times(slot).get(key)
-                kind = type_of(database.values[slot][key]).type_name.decode()
+                deadline_ms = database.stored_expiry(key)
+                kind = type_of(database.table[key]).type_name.decode()
                 big.append(BigKey(db, key, kind, None if deadline_ms is None else max(0, deadline_ms - now_ms), size))
         big.sort(key=lambda key: -key.size_bytes)
         prefixes = [Prefix(db, *pair) for db, counts in self._prefixes.items() for pair in counts.most_common(SHOWN)]
         return KeySurvey(int(self._began_s), self.is_complete, self._examined, big, prefixes)
 
 
-def _batches(database: Database) -> Iterator[tuple[int, list[bytes]]]:
-    """Yield (slot, keys) in bounded batches. The database may change between batches."""
-    for slot in range(SLOTS):
-        if (crowded := database.large_slots.get(slot)) is not None:
-            # A slot may have a million keys, too many to copy at once.
-            for number in range(LISTS):
-                yield slot, crowded.lists.get(number, [])
-        elif database.values[slot]:
-            keys = list(database.values[slot])
-            for start in range(0, len(keys), SLICE_KEYS):
-                yield slot, keys[start : start + SLICE_KEYS]
+def _batches(database: Database) -> Iterator[list[bytes]]:
+    """Yield the keys in bounded batches. No table is held in between, which would keep a flushed one in memory."""
+    first = 0
+    while first < PLACES:
+        end = database.table.advance(first, PLACES, SLICE_KEYS)
+        yield database.table.keys_in(first, end)
+        first = end
 
 
 class Survey:

@@ -4,8 +4,8 @@ As in Redis, a few keys are sampled at random, a pool keeps the 16 best candidat
 best of the pool is evicted. That gets nearly the hit rate of exact LRU, with less memory and less work for a read
 (docs/internals/decisions.md).
 
-To evict many keys at once, whole slots are sampled, since hashing makes a slot a random sample of all keys. The best
-one in ``samples`` of their keys is evicted, which takes about a third of the time for each victim.
+To evict many keys at once, whole buckets of the table are sampled, since hashing makes each a random sample of all
+keys. The best one in ``samples`` of their keys is evicted, which takes about a third of the time for each victim.
 
 Guarantees: a key is not chosen again until it is ``settled``. One call chooses at most ``VICTIMS_MAX`` victims.
 Leaves to the caller: deleting the victims through the log, so that all nodes delete the same keys; calling ``settled``
@@ -23,19 +23,13 @@ from typing import Final, NamedTuple
 
 from kvservice.keyspace.access import AccessTable
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.sampling import Fraction, Sampler
-from kvservice.keyspace.slots import slot_of
-from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
+from kvservice.keyspace.values import EXPIRY_BYTES, key_cost
 
 POOL_SIZE: Final = 16
 VICTIMS_MAX: Final = 1024
 """About 10 ms of work, and as many keys as one chunk of pipelined writes adds."""
 ONE_BY_ONE_MAX: Final = 8
-"""Up to this many victims come from the pool, which needs fewer samples than whole slots would bring."""
-LARGE_SLOT_SAMPLE: Final = 256
-"""How many keys are sampled from a large slot."""
-ENTRY_BYTES: Final = 40
-"""Average size of an entry in a slot's dict."""
+"""Up to this many victims come from the pool, which needs fewer samples than whole buckets would bring."""
 FRUITLESS_MAX: Final = 32
 """A call gives up after this many consecutive samples without a new key."""
 
@@ -57,11 +51,10 @@ class Candidate(NamedTuple):
 class Evictor:
     """Chooses victims by one of Redis's policies."""
 
-    def __init__(self, databases: Sequence[Database], fraction: Fraction) -> None:
+    def __init__(self, databases: Sequence[Database], fraction: Callable[[], float]) -> None:
         self._databases = databases
         self._fraction = fraction
         """A random number in [0, 1); ``random.Random().random``."""
-        self._samplers = [Sampler(fraction) for _ in databases]
         self._pool: list[Candidate] = []
         """Invariant: sorted by score, no longer than POOL_SIZE."""
         self._pending: dict[Victim, int] = {}
@@ -70,7 +63,7 @@ class Evictor:
         """Sum of these bytes."""
         self._next_db = 0
         self._policy = "noeviction"
-        self._needs_use = False
+        self._needs_use = self._is_volatile = False
         self._samples = 5
         self._now_ms = 0
 
@@ -93,6 +86,7 @@ class Evictor:
         was_lfu = self._policy.endswith("lfu")
         self._policy = policy
         self._needs_use = policy.endswith(("lru", "lfu"))
+        self._is_volatile = policy.startswith("volatile")
         self._samples = samples
         self._pool.clear()
         for db in self._databases:
@@ -150,54 +144,41 @@ class Evictor:
             return []
         if not self._policy.endswith("random"):
             keys = sum([db.key_count for db in databases])
-            average = sum([db.bytes_used for db in databases]) // max(1, keys) + ENTRY_BYTES
+            average = sum([db.bytes_used for db in databases]) // max(1, keys) + 1
             count = min(count_max, bytes_needed // average + 1)
             if count > ONE_BY_ONE_MAX:
-                return self._choose_from_slots(databases, count)
+                return self._choose_from_buckets(databases, count)
         victim = self._choose_random(databases) if self._policy.endswith("random") else self._choose_scored()
         return [] if victim is None else [victim]
 
-    def _choose_from_slots(self, databases: list[Database], count: int) -> list[Victim]:
-        """Sample whole slots until there are ``samples`` times ``count`` keys; return the best ``count`` at most."""
+    def _choose_from_buckets(self, databases: list[Database], count: int) -> list[Victim]:
+        """Sample whole buckets until there are ``samples`` times ``count`` keys; return the best ``count`` at most."""
         candidates: list[Candidate] = []
-        seen: set[tuple[int, int]] = set()
+        seen: set[Victim] = set()
         sums = list(accumulate(map(self._count, databases)))
         fruitless = 0
         while len(candidates) < count * self._samples and fruitless < FRUITLESS_MAX:
             db = databases[bisect_right(sums, int(self._fraction() * sums[-1]))]
-            slot = self._samplers[db.index].draw_slot(self._slots(db))
-            large_slot = slot is not None and slot in db.large_slots
-            # A large slot yields different keys each time, so it may be sampled again.
-            if slot is None or ((db.index, slot) in seen and not large_slot):
+            keys = db.table.keys_around(self._random_rank(db), self._is_volatile)
+            if (db.index, keys[0]) in seen:
                 fruitless += 1
                 continue
             fruitless = 0
-            seen.add((db.index, slot))
+            seen.add((db.index, keys[0]))
             score, index = self._score_of(db), db.index
-            candidates += [
-                Candidate(score(key), index, key)
-                for key in self._keys_in(db, slot)
-                if (index, key) not in self._pending
-            ]
-        best = nlargest(count, set(candidates))
-        return [(candidate.db, candidate.key) for candidate in best]
+            candidates += [Candidate(score(key), index, key) for key in keys if (index, key) not in self._pending]
+        return [(candidate.db, candidate.key) for candidate in nlargest(count, candidates)]
 
-    def _keys_in(self, db: Database, slot: int) -> Sequence[bytes]:
-        """Return the eligible keys of a slot, or some of them if there are very many."""
-        keys = self._slots(db)[slot] or {}
-        large_slot = db.large_slots.get(slot)
-        if large_slot is None:
-            return list(keys)
-        start = int(self._fraction() * (1 << 32))
-        return [key for key in large_slot.some_from(start, LARGE_SLOT_SAMPLE) if key in keys]
+    def _random_rank(self, db: Database) -> int:
+        return int(self._fraction() * self._count(db))
 
-    def _slots(self, db: Database) -> Sequence[dict[bytes, object] | None]:
-        slots: Sequence[object] = db.expires if self._policy.startswith("volatile") else db.values
-        return slots  # type: ignore[return-value]
+    def _draw(self, db: Database) -> bytes:
+        """Return a random key of an eligible database."""
+        return db.table.key_at(self._random_rank(db), self._is_volatile)
 
     def _count(self, db: Database) -> int:
         """Return how many keys of a database the policy may choose."""
-        return db.expiry_count if self._policy.startswith("volatile") else db.key_count
+        return db.expiry_count if self._is_volatile else db.key_count
 
     def _eligible(self) -> list[Database]:
         return [db for db in self._databases if self._count(db)]
@@ -206,8 +187,8 @@ class Evictor:
         for _ in range(FRUITLESS_MAX):
             self._next_db = (self._next_db + 1) % len(databases)
             db = databases[self._next_db]
-            key = self._samplers[db.index].draw(self._slots(db))
-            if key is not None and (db.index, key) not in self._pending:
+            key = self._draw(db)
+            if (db.index, key) not in self._pending:
                 return db.index, key
         return None
 
@@ -229,10 +210,9 @@ class Evictor:
         """Sample keys of a database into the pool."""
         pool = self._pool
         score = self._score_of(db)
-        sampler, slots = self._samplers[db.index], self._slots(db)
         for _ in range(self._samples):
-            key = sampler.draw(slots)
-            if key is None or (db.index, key) in self._pending:
+            key = self._draw(db)
+            if (db.index, key) in self._pending:
                 continue
             candidate = Candidate(score(key), db.index, key)
             if len(pool) >= POOL_SIZE:
@@ -246,7 +226,7 @@ class Evictor:
         """Return the policy's score function for the keys of ``db``: long idle, rarely used, or expiring soon."""
         access, now_ms = db.access, self._now_ms
         if self._policy == "volatile-ttl":
-            return lambda key: -db.expiry_times(slot_of(key)).get(key, 1 << 63)
+            return lambda key: -db.table.time_of(key)
         assert access is not None, "the policy tracks use, but no table was made"
         if access.lfu:
             return lambda key: 255 - access.frequency(key, now_ms)
@@ -255,16 +235,12 @@ class Evictor:
     def _is_still_candidate(self, candidate: Candidate) -> bool:
         """Return whether a pooled key still exists and was not accessed since it was sampled."""
         db = self._databases[candidate.db]
-        slots = self._slots(db)[slot_of(candidate.key)]
-        if not slots or candidate.key not in slots:
+        if candidate.key not in db.table or (self._is_volatile and db.stored_expiry(candidate.key) is None):
             return False
         return self._score_of(db)(candidate.key) >= candidate.score
 
     def _cost(self, db_index: int, key: bytes) -> int:
         db = self._databases[db_index]
-        slot = slot_of(key)
-        value = db.values[slot][key]
-        expires = db.expires[slot]
-        expiry_bytes = EXPIRY_BYTES if expires is not None and key in expires else 0
+        expiry_bytes = 0 if db.stored_expiry(key) is None else EXPIRY_BYTES
         row_bytes = 0 if db.indexes is None else db.indexes.cost_of(key)
-        return key_cost(key) + cost_of(value) + ENTRY_BYTES + expiry_bytes + row_bytes
+        return key_cost(key) + db.table.cost_at(key) + expiry_bytes + row_bytes

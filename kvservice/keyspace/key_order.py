@@ -3,7 +3,7 @@
 The index is local to a node and is not replicated state. While it exists, the database reports each inserted and
 removed key to it; overwriting a key costs nothing.
 
-It is built incrementally by a sample sort: list the keys slot by slot, choose some as bounds, distribute the keys into
+It is built incrementally by a sample sort: list the keys, choose some as bounds, distribute the keys into
 the partitions between the bounds, sort each partition into a block, and apply the changes made in the meantime. That
 takes half the time of inserting the keys one by one.
 
@@ -15,9 +15,10 @@ incrementally (keyspace/lazy_free).
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable
 from typing import Final
 
+from kvservice.keyspace.key_table import PLACES, KeyTable
 from kvservice.structures.sorted_keys import BLOCK_KEYS_MAX, BYTES_PER_KEY, SortedKeys
 from kvservice.structures.untracked import untracked
 
@@ -26,8 +27,8 @@ COLLECTION_BLOCKS: Final = 64
 """Freeing one block of keys takes as long as freeing this many blocks of a collection."""
 PARTITION_KEYS: Final = BLOCK_KEYS_MAX // 2
 PARTITIONS_MAX: Final = 4096
-SLOTS_LISTED: Final = 16
-"""Slots listed per step; must divide the number of slots."""
+KEYS_LISTED: Final = 512
+"""About so many keys are listed in one step."""
 SAMPLES_PER_PARTITION: Final = 2
 """With this many samples, a partition rarely gets five times as many keys as the others."""
 
@@ -52,11 +53,12 @@ class KeyOrderBuilder:
     """A sorted index that is still being built. The database updates it like a complete one."""
 
     __slots__ = (
-        "_bounds", "_is_sorted", "_late", "_listed", "_offset", "_partitions", "_sample", "_slot", "_slots", "_step",
-        "made",
+        "_bounds", "_is_sorted", "_late", "_listed", "_offset", "_partitions", "_place", "_sample", "_step",
+        "_table", "made",
     )  # fmt: skip
 
-    def __init__(self, slots: Sequence[Collection[bytes]], key_count: int) -> None:
+    def __init__(self, table: KeyTable) -> None:
+        key_count = len(table)
         self.made = KeyOrder()
         partitions = min(PARTITIONS_MAX, key_count // PARTITION_KEYS + 1)
         self._step = key_count // (SAMPLES_PER_PARTITION * partitions) + 1
@@ -64,11 +66,12 @@ class KeyOrderBuilder:
         self._offset = 0
         """Keys to skip before the next sample."""
         self._sample: list[bytes] = []
-        self._slots = slots
-        self._slot = 0
-        """The next slot to list."""
+        self._table: KeyTable | None = table
+        """None once it is listed, because lazy free waits for a table that something refers to."""
+        self._place = 0
+        """Where the listing goes on."""
         self._listed: list[list[bytes]] = []
-        """Listed keys that are not in a partition yet, by slot."""
+        """Listed keys that are not in a partition yet."""
         self._bounds: list[bytes] | None = None
         self._partitions: list[list[bytes]] = []
         """The unsorted partitions, in reverse order: the last has the smallest keys."""
@@ -81,8 +84,6 @@ class KeyOrderBuilder:
         """Record an inserted key."""
         self._note(key, is_there=True)
 
-    exchange = add
-
     def discard(self, key: bytes) -> None:
         """Record a removed key."""
         self._note(key, is_there=False)
@@ -93,8 +94,8 @@ class KeyOrderBuilder:
             self._note(key, is_there=False)
 
     def _note(self, key: bytes, *, is_there: bool) -> None:
-        self._late.pop(key, None)  # otherwise the dict would keep the old key object
         if self._is_sorted:
+            self._late.pop(key, None)
             # Apply the change at once. Otherwise a high write rate could keep the build from ever finishing.
             self._apply(key, is_there)
         else:
@@ -121,12 +122,12 @@ class KeyOrderBuilder:
     def go_on(self, budget_keys: int) -> bool:
         """Continue the build for about ``budget_keys`` keys; return whether ``made`` is complete."""
         while budget_keys > 0:
-            if self._slot < len(self._slots):
-                budget_keys -= self._list_slots()
+            if self._table is not None:
+                budget_keys -= self._list_keys(self._table)
             elif self._bounds is None:
                 budget_keys -= self._choose_bounds()
             elif self._listed:
-                budget_keys -= self._distribute(self._bounds, budget_keys)
+                budget_keys -= self._distribute(self._bounds)
             elif self._partitions:
                 partition = self._partitions.pop()
                 partition.sort()
@@ -140,16 +141,15 @@ class KeyOrderBuilder:
                 return True
         return False
 
-    def _list_slots(self) -> int:
-        some = [untracked(list(keys)) for keys in self._slots[self._slot : self._slot + SLOTS_LISTED] if keys]
-        self._slot += SLOTS_LISTED
-        self._listed += some
-        count = 0
-        for keys in some:
-            self._sample += keys[self._offset :: self._step]
-            self._offset = (self._offset - len(keys)) % self._step
-            count += len(keys)
-        return 1 + count // 4
+    def _list_keys(self, table: KeyTable) -> int:
+        first, self._place = self._place, table.advance(self._place, PLACES, KEYS_LISTED)
+        keys = untracked(table.keys_in(first, self._place))
+        if self._place == PLACES:
+            self._table = None
+        self._listed.append(keys)
+        self._sample += keys[self._offset :: self._step]
+        self._offset = (self._offset - len(keys)) % self._step
+        return 1 + len(keys) // 4
 
     def _choose_bounds(self) -> int:
         """Choose bounds that split the keys into partitions of similar size."""
@@ -158,13 +158,8 @@ class KeyOrderBuilder:
         self._partitions = [untracked([]) for _ in range(len(self._bounds) + 1)]
         return len(self._sample)
 
-    def _distribute(self, bounds: list[bytes], budget_keys: int) -> int:
+    def _distribute(self, bounds: list[bytes]) -> int:
         keys = self._listed.pop()
-        if len(keys) > budget_keys:
-            # From the end, because copying the rest of a large slot in each step would take quadratic time.
-            self._listed.append(keys)
-            keys = keys[-budget_keys:]
-            del self._listed[-1][-budget_keys:]
         partitions = self._partitions
         for key in keys:
             partitions[-1 - bisect_right(bounds, key)].append(key)

@@ -3,11 +3,12 @@
 A removed large collection is queued in ``Database.dropped``. If something else still refers to it (after RENAME, or a
 running snapshot), lazy free skips it, and its last owner queues it again.
 
-The time that the C library needs to return pages to the OS grows with the fragmentation of free memory. The values of
-a slot are scattered over the heap, so freeing slot by slot keeps it fragmented until the end, and each call takes half
-a second for 1 GiB. Long values are therefore freed in address order, and each call then takes a few milliseconds.
+The time that the C library needs to return pages to the OS grows with the fragmentation of free memory. The long
+strings of a bucket are scattered over the heap, so freeing them with it keeps the heap fragmented until the end, and
+each call takes half a second for 1 GiB. They are therefore freed in address order, and each call then takes a few
+milliseconds.
 
-Guarantees: one slice frees about the requested number of keys. Dicts that a running snapshot holds stay intact.
+Guarantees: one slice frees about the requested number of keys. A table waits while a snapshot or a long read holds it.
 Leaves to the caller: calling ``free_slice`` until nothing is left (process/lazy_freeing).
 """
 
@@ -17,7 +18,6 @@ from collections.abc import Iterable, Sequence
 from typing import Final, cast
 
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.expiry_times import ExpiryTimes
 from kvservice.keyspace.values import FREED_IN_PARTS, Value
 from kvservice.structures import LARGE_BYTES, Collection
 from kvservice.structures.sharing import is_last_shared
@@ -28,10 +28,6 @@ BLOCKS_PER_KEY: Final = 4
 """Freeing this many blocks of a collection takes as long as freeing one key."""
 BLOCKS_A_SLICE: Final = 1000
 """Under a millisecond of work. A million elements need up to 63 slices."""
-
-SLOTS_PER_KEY: Final = 64
-"""Skipping this many empty slots costs as much budget as one key."""
-
 
 REGION_BITS: Final = 24
 """Values whose addresses lie within 16 MiB are freed together."""
@@ -66,7 +62,7 @@ def waiting_keys(databases: Sequence[Database]) -> int:
 
 
 def _waiting_flushed_keys(db: Database) -> int:
-    return sum(sum(map(len, values)) for values, _expires in db.retired) if db.retired else 0
+    return sum(map(len, db.retired))
 
 
 def waiting_bytes(databases: Sequence[Database]) -> int:
@@ -92,8 +88,8 @@ def reset_freed_count(db: Database) -> None:
 
 
 def has_pending_frees(db: Database) -> bool:
-    """Return whether a database has anything waiting for lazy free."""
-    return bool(db.retired or db.dropped)
+    """Return whether a database has anything that lazy free can take now."""
+    return bool(db.dropped or (db.retired and not is_last_shared(db.retired)))
 
 
 def free_slice(databases: Sequence[Database], budget_keys: int, kept: LongValues | None = None) -> bool:
@@ -146,40 +142,13 @@ def _queue_large(db: Database, values: Iterable[Value]) -> None:
 
 
 def _free_flushed(db: Database, budget: int, kept: LongValues | None) -> int:
-    values, expires = db.retired[0]
-    if db.retired_key_bytes <= SHORT_BYTES_MAX:
-        # Mostly short values: grouping them by address would gain nothing.
-        kept = None
-    # The expiry times go first. They share the key objects, which the values can then free a few at a time.
-    while budget > 0 and expires:
-        if not any(expires[-SLOTS_PER_KEY:]):
-            del expires[-SLOTS_PER_KEY:]
-            budget -= 1
-            continue
-        if len(expires[-1] or ()) > budget and not is_last_shared(expires):
-            cast("ExpiryTimes", expires[-1]).free(budget)
-            return 0
-        budget -= len(expires.pop() or ()) + (len(expires) % SLOTS_PER_KEY == 0)
-    while budget > 0 and values:
-        if not any(values[-SLOTS_PER_KEY:]):
-            del values[-SLOTS_PER_KEY:]
-            budget -= 1
-            continue
-        is_unshared = not is_last_shared(values)
-        keys = values[-1]
-        if len(keys) > budget and is_unshared:
-            # The slot exceeds the budget and no snapshot holds it, so free only part of it.
-            popped = [keys.popitem()[1] for _ in range(budget)]
-            _queue_large(db, popped)
-            if kept is not None:
-                kept.add(popped)
-            return 0
-        budget -= len(keys) + (len(values) % SLOTS_PER_KEY == 0)
-        if keys:
-            _queue_large(db, keys.values())
-            if kept is not None:
-                kept.add(keys.values())
-        values.pop()
-    if budget > 0:
-        del db.retired[0]
-    return budget
+    table = db.retired[-1]
+    before = len(table)
+    values = table.free(budget)
+    _queue_large(db, values)
+    # With mostly short values, grouping them by address would gain nothing.
+    if kept is not None and db.retired_key_bytes > SHORT_BYTES_MAX:
+        kept.add(values)
+    if not table:
+        db.retired.pop()
+    return budget - (before - len(table))

@@ -20,14 +20,14 @@ INT64_MAX: Final[int]
 INT_TEXT_BYTES_MAX: Final = 20
 """A longer text spells no 64-bit integer."""
 
-EXPIRY_BYTES: Final = 16
-"""The cost of an expiry time: its entry in the slot's table. The rest of that table is measured (keyspace/memory)."""
+EXPIRY_BYTES: Final = 9
+"""The cost of an expiry time."""
 
 def key_cost(key: bytes) -> int:
-    """Return the bytes that CPython allocates for ``key``."""
+    """Return the memory of a key in the table."""
 
 def cost_of(value: Value) -> int:
-    """Return the bytes that CPython allocates for ``value``."""
+    """Return the memory of a value that is stored in the table."""
 
 def compact(text: bytes) -> bytes | int:
     """Return a client's string as it is stored: as an int if it is a canonical 64-bit integer."""

@@ -4,7 +4,7 @@ A string has no wrapper object. Its Python type is its encoding: ``int`` is Redi
 length, ``bytearray`` is raw: a string that was changed in place (APPEND, SETRANGE, SETBIT), which stays raw. A
 ``PagedString`` stands for a long ``bytearray``, and is counted like one.
 
-Guarantees: ``cost_of`` follows CPython's allocator (16-byte steps), so that the sums agree with the process's growth.
+Guarantees: the costs follow the table's layout and CPython's allocator, so that their sums agree with the process's growth.
 Leaves to the caller: never storing a ``bytes`` that spells a canonical 64-bit integer where Redis would store an int.
 """
 
@@ -27,20 +27,32 @@ STRING_BYTES_MAX = 512 * 1024 * 1024
 INT64_MIN = -(1 << 63)
 INT64_MAX = (1 << 63) - 1
 INT_TEXT_BYTES_MAX = 20
-EXPIRY_BYTES = 16
+EXPIRY_BYTES = 9
+
+
+cdef Py_ssize_t short_cost(Py_ssize_t size) noexcept:
+    """Return the cost of bytes in a bucket, which has an eighth to spare."""
+    return size + size // 8
+
+
+cdef inline Py_ssize_t object_cost(Py_ssize_t size) noexcept:
+    """Return what CPython allocates for a ``bytes``."""
+    return (size + 48) & -16
 
 
 cpdef Py_ssize_t key_cost(bytes key) except -1:
-    """Return the bytes that CPython allocates for ``key``."""
-    return (len(key) + 48) & -16
+    """Return the memory of a key in the table, with the header of its record and its share of the cells."""
+    return 10 + (short_cost(len(key)) if len(key) <= SHORT_KEY_BYTES_MAX else 22 + object_cost(len(key)))
 
 
 cpdef Py_ssize_t cost_of(value) except? -1:
-    """Return the bytes that CPython allocates for ``value``."""
+    """Return the memory of a value that is stored in the table."""
+    cdef Py_ssize_t size
     if type(value) is bytes:
-        return key_cost(<bytes>value)
+        size = PyBytes_GET_SIZE(value)
+        return short_cost(size) if size <= SHORT_VALUE_BYTES_MAX else object_cost(size)
     if type(value) is int:
-        return 32
+        return INTEGER_BYTES
     if type(value) is bytearray:
         return 64 + ((len(<bytearray>value) + 16) & -16)
     cdef Py_ssize_t cost = cost_if_packed(value)

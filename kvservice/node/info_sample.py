@@ -1,6 +1,6 @@
 """A sample of a node's state, from which node/info_fields reads. Values that several fields need are computed once.
 
-``used_bytes`` is what ``maxmemory`` limits: keys, values, expiry times and their dicts. The process also needs memory
+``used_bytes`` is what ``maxmemory`` limits: keys, values, expiry times and their tables. The process also needs memory
 for the interpreter, the program and the buffers.
 """
 
@@ -10,7 +10,6 @@ import resource
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
-from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
 from kvservice.keyspace.database import Database
@@ -205,7 +204,7 @@ class Reading:
     @_Once
     def expired_keys_stored(self) -> int:
         """An estimate of the keys that have expired and are not removed yet."""
-        return sum([db.expiry.count_due(db.clock.due_by(self.now_ms)) for db in self.filled_databases])
+        return sum([db.table.estimate_due(db.clock.due_by(self.now_ms)) for db in self.filled_databases])
 
     # -- once for each label -----------------------------------------------------------------------------------------
 
@@ -299,10 +298,9 @@ def average_ttl_ms(database: Database, now_ms: int) -> int:
     """Return the mean remaining TTL in ms of a sample of the keys that have one."""
     times_ms: list[int] = []
     wanted = min(database.expiry_count, TTL_SAMPLES)
-    for expiries in filter(None, database.expires) if wanted else ():
-        times_ms += islice(expiries.values(), TTL_SAMPLES)
-        if len(times_ms) >= wanted:
-            break
+    while len(times_ms) < wanted:
+        keys = database.table.keys_around(len(times_ms), True)
+        times_ms += map(database.table.time_of, keys[: wanted - len(times_ms)])
     left_ms = [time_ms - now_ms if time_ms > now_ms else 0 for time_ms in times_ms]
     return sum(left_ms) // len(left_ms) if left_ms else 0
 

@@ -18,8 +18,6 @@ from typing import Final
 
 from kvservice.assembly.node import Parts
 from kvservice.gateway.listener import Listener
-from kvservice.keyspace.memory import ROUNDS_UNSEEN
-from kvservice.keyspace.slots import SLOT_RANGES
 from kvservice.node.duties import Duties
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
@@ -31,8 +29,8 @@ log = Log("housekeeping")
 TICK_SECONDS: Final = 0.1
 REST_TICKS: Final = 10
 REST_SECONDS: Final = REST_TICKS * TICK_SECONDS
-SETTLED_TICKS: Final = max(RATE_SAMPLES, SLOT_RANGES)
-"""After this many ticks without work, all rates have settled and every changed slot range has been measured."""
+SETTLED_TICKS: Final = RATE_SAMPLES
+"""After this many ticks without work, all rates have settled."""
 RESTS_A_SAMPLE: Final = 5
 """An idle node samples only on every fifth tick: its rates hardly change, and sampling is a quarter of a tick's cost.
 """
@@ -63,8 +61,6 @@ class Housekeeping:
         """Commands, entries and expired keys at the last tick."""
         self._idle_ticks = 0
         """Ticks since there was work."""
-        self._ranges_due = SLOT_RANGES * ROUNDS_UNSEEN
-        self._measured_s = 0.0
         self._clock_offset_s = 0.0
         """Wall clock minus the event loop's monotonic clock, at the last tick."""
 
@@ -122,12 +118,11 @@ class Housekeeping:
         if work != self._work_seen or self._stats.over_limit_now_ms or self._stats.is_cron_paused:
             self._work_seen = work
             self._idle_ticks = 0
-            self._ranges_due = SLOT_RANGES * ROUNDS_UNSEEN
         self._idle_ticks += 1
         if self._idle_ticks <= SETTLED_TICKS:
             return TICK_SECONDS
         deadlines = [
-            due for each in machine.databases if each.expiry_count and (due := each.expiry.next_expiry_ms()) is not None
+            due for each in machine.databases if each.expiry_count and (due := each.table.earliest_ms()) is not None
         ]
         left_s = (min(deadlines) - self._wall_clock_ms()) / 1000 if deadlines else REST_SECONDS
         return min(REST_SECONDS, max(TICK_SECONDS, left_s))
@@ -147,15 +142,6 @@ class Housekeeping:
             return
         gc_policy.allow_full(True)
         self._parts.duties.run()
-
-    def measure_memory(self) -> None:
-        """Measure one slot range per elapsed tick, until all have been measured since the last work."""
-        now_s = self._loop.time()
-        ticks = max(1, min(REST_TICKS, round((now_s - self._measured_s) / TICK_SECONDS)))
-        self._measured_s = now_s
-        for _ in range(min(ticks, self._ranges_due)):
-            self._machine.memory.refresh_range()
-            self._ranges_due -= 1
 
     def _watch_clock(self) -> None:
         """Log a step of the wall clock."""

@@ -406,7 +406,6 @@ class Server:
             self.replica.connections,
         ).send
         own = OwnDuties(
-            key_memory=self.housekeeping.measure_memory,
             disk_space=self.group.disk_space.tick,
             deleted_files=self.file_watch.tick,
             snapshots=self.group.snapshots.start_if_due,

@@ -9,7 +9,6 @@ Guarantees: no key or index is changed. The work is bounded, except for skipping
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import islice
 from typing import Final
 
 from kvservice.keyspace.database import Database
@@ -55,11 +54,9 @@ def expected_bytes(db: Database, definitions: list[Definition]) -> dict[Definiti
 
 def _every(stride: int, db: Database) -> Iterator[tuple[bytes, Value]]:
     """Yield every so many keys, with their values."""
-    skipped = 0
-    for values in filter(None, db.values):
-        if skipped < len(values):
-            yield from islice(values.items(), skipped, None, stride)
-        skipped = (skipped - len(values)) % stride
+    for rank in range(0, db.key_count, stride):
+        key = db.table.key_at(rank)
+        yield key, db.table[key]
 
 
 def _build(db: Database, updater: Updater, steps_max: int) -> int:

@@ -25,7 +25,6 @@ from msgspec import Struct, msgpack
 
 from kvservice.keyspace import pausing
 from kvservice.keyspace.database import Database, TimestampNeeded
-from kvservice.keyspace.slots import slot_of
 from kvservice.search.content import Index, Indexed, Memory, View
 from kvservice.search.definitions import Definition
 from kvservice.search.work import UNITS_PER_MS, Work
@@ -212,8 +211,7 @@ class Updater:
 
     def _capture(self, db: Database, key: bytes, kept_bytes: int) -> None:
         """Hot path."""
-        slot = slot_of(key)
-        stored, expiry_times = db.values[slot].get(key), db.expires[slot]
+        stored = db.table.object_at(key)
         value: Indexed | None = None
         if self.field_expiry:
             self.field_expiry.remove(key)
@@ -226,7 +224,7 @@ class Updater:
             value = stored.fields
             if stored.earliest_ms is not None:
                 self.field_expiry.put(key, float(stored.earliest_ms))
-        captured = _Captured(key, value, None if expiry_times is None else expiry_times.get(key), kept_bytes)
+        captured = _Captured(key, value, db.stored_expiry(key), kept_bytes)
         self._newest[key] = captured
         self._queue.append(captured)
 
@@ -355,9 +353,7 @@ class Updater:
         queued = [item for item in self._queue if isinstance(item, _Captured)]
         assert self._newest == {item.key: item for item in queued}
         assert self._old_value_bytes == sum(self.dirty.values()) + sum(item.kept_bytes for item in queued)
-        covered = {
-            key for slot in db.filled_slots() for key in db.values[slot] if key.startswith(self.definition.prefixes)
-        }
+        covered = {key for key in db.table if key.startswith(self.definition.prefixes)}
         keys = (covered | {index.keys[number] for number in index.current}) - self.dirty.keys() - self._newest.keys()
         keys -= self.withdrawn.keys()
         fresh = Updater(self.definition)

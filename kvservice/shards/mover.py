@@ -13,15 +13,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import compress, islice
+from itertools import compress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from kvservice.commands.internal.shard_moves import AGAIN, ASK, EARLY, FORGET, GIVE, PART, TAKEN
+from kvservice.commands.internal.slot_sizes import slot_bytes
 from kvservice.dispatch.internal_client import InternalClient, OnReplies
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.slots import SLOTS
-from kvservice.keyspace.values import cost_of
 from kvservice.node.commands.shard_node import NODE
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -303,13 +303,8 @@ def next_parcel(databases: Sequence[Database], leaving: bytes, slots_max: int) -
     keys = size_bytes = 0
     slot = leaving.find(1)
     while slot >= 0 and len(slots) < slots_max:
-        filled = [values for database in databases if (values := database.values[slot])]
-        keys += sum(map(len, filled))
-        its_bytes = 0
-        for values in filled:
-            # A slot with more keys is a parcel of its own anyway, and an estimate will do.
-            sample = [len(key) + cost_of(value) for key, value in islice(values.items(), KEYS_MAX)]
-            its_bytes += sum(sample) * len(values) // len(sample)
+        keys += sum([database.table.count_in_slot(slot) for database in databases])
+        its_bytes = sum([slot_bytes(database, slot) for database in databases])
         if slots and (keys > KEYS_MAX or size_bytes + its_bytes > BYTES_MAX):
             break
         slots.append(slot)

@@ -410,8 +410,9 @@ def check_fields(clients: Sequence[Client], clock: VirtualClock, machine: Callab
 
 def _overdue(stamp_ms: int, machine: Machine) -> str:
     """Return a key that still stores a field which had expired at a timestamp, or ""."""
-    for values in chain.from_iterable(database.values for database in machine.databases):
-        for key, value in values.items():
+    for database in machine.databases:
+        for key in database.table:
+            value = database.table[key]
             if isinstance(value, ExpiringHash) and any(
                 0 < deadline_ms <= stamp_ms for *_, deadline_ms in value.items()
             ):

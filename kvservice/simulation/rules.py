@@ -24,7 +24,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from kvservice.keyspace.database import NO_VALUES, Database
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.key_table import PLACES
 from kvservice.keyspace.value_types import type_of
 
 if TYPE_CHECKING:
@@ -275,14 +276,10 @@ def digest_of(databases: Sequence[Database], stamp_ms: int) -> int:
     """
     parts: list[object] = []
     for database in databases:
-        if database.values is NO_VALUES:
-            continue
-        for slot in database.filled_slots():
-            values, deadlines = database.values[slot], database.expiry_times(slot)
-            for key in sorted(values):
-                deadline = deadlines.get(key)
-                if deadline is None or deadline > stamp_ms:
-                    value = values[key]
-                    plain = value if type(value) in PLAIN else repr(type_of(value).frozen(value))
-                    parts.append((database.index, key, deadline, plain))
+        values, deadlines = database.table.entries_in(0, PLACES)
+        for key, deadline in sorted(zip(values, deadlines or [None] * len(values), strict=True)):
+            if deadline is None or deadline > stamp_ms:
+                value = values[key]
+                plain = value if type(value) in PLAIN else repr(type_of(value).frozen(value))
+                parts.append((database.index, key, deadline, plain))
     return hash(tuple(parts))

@@ -114,7 +114,7 @@ class ShardRules:
         keys = [key for wait in machine.tables.of(BlockedClientTable).all() for key in wait.keys]
         for slot in self.used_slots:
             if not table.owns(slot):
-                keys += [key for database in machine.databases for key in database.values[slot]]
+                keys += [key for database in machine.databases for some in database.batches(slot) for key in some]
         if foreign := [key for key in keys if not table.owns(slot_of(key))]:
             raise RuleBroken("only own keys", f"shard {number} has or awaits {min(foreign)!r} without its slot")
         return self._record(number, machine)

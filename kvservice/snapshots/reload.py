@@ -1,7 +1,7 @@
 """DEBUG RELOAD on a running node: take a snapshot, load it into a second keyspace, compare the two, and switch over.
 
 Order: the snapshot starts, and applied entries are buffered from then on → the file is loaded into the second keyspace
-→ the buffered entries are applied to it, and then each new entry → the keyspaces are compared slot by slot → in one
+→ the buffered entries are applied to it, and then each new entry → the keyspaces are compared in parts → in one
 event-loop turn in which both are at the same index, the loaded keys replace the old ones.
 
 So the data served afterwards came from disk, no acknowledged write is missing, and no client had to wait.
@@ -24,7 +24,7 @@ from typing import Final, Protocol
 
 from kvservice.dispatch.execution.runner import Runner
 from kvservice.errors import RequestError
-from kvservice.keyspace.slots import SLOTS
+from kvservice.keyspace.key_table import PLACES, SLOT_PLACES
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.snapshots import replay as recovery
@@ -170,21 +170,23 @@ class Reload:
 
     async def _compare(self, ours: Machine, reloaded: ReloadedMachine) -> None:
         """Return in an event-loop turn in which both machines are equal. Raise ReloadFailed if they differ."""
-        slot = 0
+        place = 0
         while True:
             if ours.is_paused:
                 await asyncio.sleep(PAUSE_SECONDS)
                 continue
             deadline = perf_counter() + SLICE_SECONDS
             reloaded.catch_up(deadline)
-            while reloaded.is_caught_up and slot < SLOTS and perf_counter() < deadline:
-                # Both are at the same index, and later entries are applied to both, so a compared slot stays equal.
-                if not reloaded.failure and not ours.has_same_slot(reloaded.machine, slot):
-                    raise ReloadFailed(f"keys of slot {slot} differ from those that were saved")
-                slot += 1
+            while reloaded.is_caught_up and place < PLACES and perf_counter() < deadline:
+                # Both are at the same index, and later entries are applied to both, so a compared part stays equal.
+                both = [*ours.databases, *reloaded.machine.databases]
+                end = min([db.table.advance(place, PLACES, 1) for db in both if db.key_count], default=PLACES)
+                if not reloaded.failure and not ours.has_same_keys(reloaded.machine, place, end):
+                    raise ReloadFailed(f"keys of slot {(end - 1) // SLOT_PLACES} differ from those that were saved")
+                place = end
             if reloaded.failure:
                 raise ReloadFailed(reloaded.failure)
-            if slot == SLOTS and reloaded.is_caught_up:
+            if place == PLACES and reloaded.is_caught_up:
                 if not ours.is_equal(reloaded.machine):
                     raise ReloadFailed("the state digests differ")
                 return

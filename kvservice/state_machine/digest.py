@@ -20,7 +20,7 @@ from __future__ import annotations
 from binascii import crc32
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from itertools import compress
+from math import inf
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -30,7 +30,7 @@ import msgspec
 
 from kvservice.errors import RedanError
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.large_slots import LIST_BITS, LISTS, LargeSlot
+from kvservice.keyspace.key_table import PLACES, SLOT_PLACES
 from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.value_types import VALUE_TYPES, content_of, type_of
@@ -44,6 +44,7 @@ from kvservice.state_machine.reply_hash import with_replies
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from kvservice.structures import Document
+from replication.feature_level import LEVEL_8
 
 CHECKPOINTS_MAX: Final = 600
 """Ten minutes with writes in every second. A peer that is further behind is sent a snapshot anyway."""
@@ -60,9 +61,11 @@ NAMED_PAYLOAD_BYTES_MAX: Final = 64 * 1024
 SAMPLE_BYTES: Final = 64 * 1024
 """A longer value is sampled: its ends, and a window that moves with the index."""
 
-LIST_MASK: Final = LISTS - 1
-PLACES: Final = SLOTS << LIST_BITS
-"""Within a slot, the rotation is ordered by the upper half of each key's CRC-32, as in keyspace/large_slots."""
+LISTS: Final = 1 << 16
+"""Within a slot, the rotation is ordered by the upper half of each key's CRC-32. Keys that share it form a list."""
+LIST_PLACES: Final = SLOT_PLACES // LISTS
+LIST_KEYS_MAX: Final = 4096
+"""From feature level 8 on, a database's list with more live keys is skipped. Only keys chosen to collide make one."""
 BYTEARRAY_CODE: Final = VALUE_TYPES[bytearray].code
 FORMULA: Final = 2
 """Increase it whenever the computation changes: chains of different formulas cannot be compared."""
@@ -161,7 +164,7 @@ class StateDigests:
             self._read_index = index
             self._read_second = self._second
             reading = Reading(self._databases, stamp_ms, index)
-            self._rotation = reading.rotate(self._rotation)
+            self._rotation = reading.rotate(self._rotation, self._tables.level)
             for db, key in self._keys_named(payload):
                 reading.take_named(db, key)
             # Keys with a TTL are not counted: nodes differ in how many expired keys they have removed.
@@ -236,85 +239,62 @@ class Reading:
         self._index = index
         self.total = 0
 
-    def rotate(self, start: int) -> int:
+    def rotate(self, start: int, level: int) -> int:
         """Hash keys from position ``start`` of the rotation; return the position for the next checkpoint.
 
         The order is (slot, list within the slot, database). A step ends after the list in which it reaches
-        ``ROTATION_KEYS`` live keys. Both ways to read a slot must end there, because nodes may use different ones.
+        ``ROTATION_KEYS`` live keys, wherever the buckets of this node's tables end.
         """
-        first_slot, first_list = start >> LIST_BITS, start & LIST_MASK
-        end_slot = first_slot + ROTATION_SLOTS
+        end_slot = start // LISTS + ROTATION_SLOTS
         used = [db for db in self._databases if db.key_count]
+        keys_max = LIST_KEYS_MAX if level >= LEVEL_8 else inf
         left = ROTATION_KEYS
-        for first, end in ((first_slot, min(end_slot, SLOTS)), (0, end_slot - SLOTS)):
-            for slot in _filled_slots(used, first, end):
-                filled = [db for db in used if db.values[slot]]
-                is_crowded = any(slot in db.large_slots for db in filled)
-                read = self._read_lists if is_crowded else self._read_slot
-                left, end_list = read(filled, slot, first_list if slot == first_slot else 0, left)
-                if left <= 0:
-                    return ((slot << LIST_BITS) + end_list) % PLACES
-        return end_slot % SLOTS << LIST_BITS
+        end_place = end_slot * SLOT_PLACES
+        for first, end in ((start * LIST_PLACES, min(end_place, PLACES)), (0, end_place - PLACES)):
+            place = first
+            while used and place < end:
+                # Whole lists with a few hundred keys. A list that has more comes alone.
+                stop = min([db.table.advance(place, end, ROTATION_KEYS) for db in used])
+                stop = max(stop - stop % LIST_PLACES, place + LIST_PLACES)
+                lists: dict[int, list[tuple[int, Found]]] = {}
+                for db in used:
+                    for one in self._live_between(db, place, stop, keys_max):
+                        number = slot_of(one[0]) * LISTS + crc32(one[0]) // LISTS
+                        lists.setdefault(number, []).append((db.index, one))
+                for number in sorted(lists):
+                    for db_index, one in lists[number]:
+                        self._take(db_index, [one])
+                    left -= len(lists[number])
+                    if left <= 0:
+                        return (number + 1) % (PLACES // LIST_PLACES)
+                place = stop
+        return end_slot % SLOTS * LISTS
 
     def take_named(self, db_index: int, key: bytes) -> None:
         """Hash one key, or the fact that it does not exist."""
-        slot = slot_of(key)
-        live = self._live(self._databases[db_index], slot, [key])
-        if live:
-            self._take(db_index, live)
+        db = self._databases[db_index]
+        value, due_ms = db.stored(key), db.stored_expiry(key) or 0
+        if value is not None and self._is_live(due_ms):
+            self._take(db_index, [(key, value, due_ms)])
         else:
             self.total += crc32(key) * FACTOR
 
-    def _read_slot(self, filled: list[Database], slot: int, first_list: int, left: int) -> tuple[int, int]:
-        """Hash a slot without an index; return how many keys are left to read, and the list to continue with."""
-        live = [(db.index, self._live(db, slot, list(db.values[slot]))) for db in filled]
-        # The step does not end inside this slot, so its keys need no sorting into lists.
-        if first_list == 0 and sum([len(found) for _db, found in live]) < left:
-            for db_index, found in live:
-                self._take(db_index, found)
-                left -= len(found)
-            return left, LISTS
-        lists: dict[int, list[tuple[int, Found]]] = {}
-        for db_index, found in live:
-            for one in found:
-                number = crc32(one[0]) >> LIST_BITS
-                if number >= first_list:
-                    lists.setdefault(number, []).append((db_index, one))
-        for number in sorted(lists):
-            for db_index, one in lists[number]:
-                self._take(db_index, [one])
-            left -= len(lists[number])
-            if left <= 0:
-                return left, number + 1
-        return left, LISTS
+    def _is_live(self, due_ms: int) -> bool:
+        return due_ms == 0 or due_ms > self._stamp_ms
 
-    def _read_lists(self, filled: list[Database], slot: int, first_list: int, left: int) -> tuple[int, int]:
-        """Like ``_read_slot``, for a slot that a database has indexed; nothing needs sorting."""
-        indexes = [
-            (db, db.large_slots[slot] if slot in db.large_slots else LargeSlot(db.values[slot])) for db in filled
-        ]
-        for number in range(first_list, LISTS):
-            for db, index in indexes:
-                keys = index.lists.get(number)
-                if keys:
-                    found = self._live(db, slot, keys)
-                    self._take(db.index, found)
-                    left -= len(found)
-            if left <= 0:
-                return left, number + 1
-        return left, LISTS
-
-    def _live(self, db: Database, slot: int, keys: list[bytes]) -> list[Found]:
-        """Return the given keys that exist and have not expired, with their values and expiry times."""
-        values, expiries = db.values[slot], db.expires[slot]
-        if not expiries:
-            return [(key, values[key], 0) for key in keys if key in values]
-        stamp_ms = self._stamp_ms
-        return [
-            (key, values[key], due_ms)
-            for key in keys
-            if key in values and ((due_ms := expiries.get(key, 0)) == 0 or due_ms > stamp_ms)
-        ]
+    def _live_between(self, db: Database, first: int, end: int, keys_max: float) -> list[Found]:
+        """Return the keys of a span that have not expired; none if there are more than ``keys_max``."""
+        found: list[Found] = []
+        while first < end:
+            stop = db.table.advance(first, end, ROTATION_KEYS)
+            values, times = db.table.entries_in(first, stop)
+            for (key, value), due_ms in zip(values.items(), times or [None] * len(values), strict=True):
+                if due_ms is None or self._is_live(due_ms):
+                    found.append((key, value, due_ms or 0))
+            if len(found) > keys_max:
+                return []
+            first = stop
+        return found
 
     def _take(self, db_index: int, found: list[Found]) -> None:
         total = 0
@@ -342,11 +322,3 @@ class Reading:
         window = SAMPLE_BYTES // 4
         start = self._index * window % len(text)
         return b"%d" % len(text) + text[:window] + text[start : start + window] + text[-window:]
-
-
-def _filled_slots(databases: Sequence[Database], first: int, end: int) -> list[int]:
-    """Return the slots of a range in which a database has keys, in order. Fast where most are empty."""
-    if first >= end:
-        return []
-    found = [list(compress(range(first, end), db.values[first:end])) for db in databases]
-    return found[0] if len(found) == 1 else sorted(set().union(*found))

@@ -1,7 +1,6 @@
 cimport cython
 
 from kvservice.keyspace.database cimport Database
-from kvservice.keyspace.slots cimport slot_of
 from kvservice.keyspace.values cimport cost_of
 
 cdef Py_ssize_t KEY_BYTES
@@ -10,7 +9,6 @@ cdef Py_ssize_t KEY_BYTES
 @cython.final
 @cython.no_gc
 cdef class Image:
-    cdef readonly Py_ssize_t slot
     cdef readonly object value, expiry_ms
     cdef readonly bint is_copied
 
@@ -27,7 +25,7 @@ cdef class Journal:
     cdef tuple _listeners, _stand_ins
     cdef object _blocked, _databases, _flushed, _replaced, _watcher
 
-    @cython.locals(images=dict, image=Image, slot=Py_ssize_t)
+    @cython.locals(images=dict, image=Image)
     cpdef Image save(self, Database db, bytes key)
     cpdef open(self, Database db, bytes key)
     cdef dict _begin_step(self, Database db)

@@ -36,7 +36,7 @@ from kvservice.state_machine.large_replies import discard
 from kvservice.state_machine.read_only import check_read_only
 from kvservice.state_machine.ready_keys import ReadyKeys
 from kvservice.state_machine.reply_budget import DROPPED, NOT_RUN, SHORT_TYPES
-from kvservice.state_machine.same_slots import have_same
+from kvservice.state_machine.same_keys import have_same
 from kvservice.state_machine.slot_check import checked_slot
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.speculation import Speculations
@@ -310,10 +310,10 @@ class Machine:
             and self.tables.digest == other.tables.digest
         )
 
-    def has_same_slot(self, other: Machine, slot: int) -> bool:
-        """Return whether the live keys of a slot have the same values, encodings and expiry times in both machines."""
+    def has_same_keys(self, other: Machine, first: int, end: int) -> bool:
+        """Return whether the live keys of a span of places have the same values, encodings and expiry times in both."""
         pairs = zip(self.databases, other.databases, strict=True)
-        return all(have_same(ours, theirs, slot, self.clock.expired_ms) for ours, theirs in pairs)
+        return all(have_same(ours, theirs, first, end, self.clock.expired_ms) for ours, theirs in pairs)
 
     def adopt(self, copy: Machine) -> None:
         """Replace our keys by those of a machine with the same state (DEBUG RELOAD); ours are freed lazily.

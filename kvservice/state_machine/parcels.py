@@ -21,15 +21,16 @@ Leaves to the caller: ownership and epochs (commands/internal/shard_moves).
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Sequence
+from heapq import merge
 from typing import Any, Final, cast
 
 import msgspec
 
 from kvservice.keyspace.database import Database, TooFewDatabases
-from kvservice.keyspace.pausing import PIECE, each, paced, pause, pieces
+from kvservice.keyspace.pausing import PIECE, each, each_of, paced, pause, pieces
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.keyspace.value_types import type_of
-from kvservice.keyspace.values import Value, cost_of
+from kvservice.keyspace.values import Value
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.snapshot import Part, SnapshotLoader
 from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, PLAIN, InPieces, Other, PieceReader, Plain, has_pieces
@@ -62,7 +63,7 @@ def pack(
     """
     chunks: list[bytes] = []
     rest = bytearray()
-    places = [(db, slot) for db in context.databases if db.key_count for slot in slots if db.values[slot]]
+    places = [(db, slot) for db in context.databases if db.key_count for slot in slots if db.table.count_in_slot(slot)]
     live = [(db, slot, keys) for db, slot in places if (keys := _live_keys(db, slot))]
     has_scripts = is_first or known_scripts is not None
     scripts = context.tables.of(Scripts).records_except(known_scripts or ()) if has_scripts else []
@@ -81,9 +82,9 @@ def pack(
 def remove(context: Context, slots: Sequence[int], live: LiveKeys) -> None:
     """Remove what ``pack`` has packed."""
     context.request_ids.remove_slots(slots)
-    for db, slot, keys in paced(live):
+    for db, _slot, keys in paced(live):
         for key in each(keys):
-            db.remove(slot, key)
+            db.remove(key)
 
 
 def _frames(
@@ -109,16 +110,16 @@ def _frames(
 
 def _live_keys(db: Database, slot: int) -> list[bytes]:
     """Remove the expired keys of a slot, and return the others. They are sorted, because their order is node-local."""
-    keys = sorted(db.values[slot])
-    expiry_times, stamp_ms = db.expiry_times(slot), db.clock.expired_ms
-    expired = [key for key in each(keys) if expiry_times.get(key, stamp_ms + 1) <= stamp_ms] if expiry_times else []
+    keys = [*each_of(merge(*map(sorted, paced(db.batches(slot)))))]
+    stamp_ms = db.clock.expired_ms
+    expired = [key for key in each(keys) if db.peek(key, stamp_ms) is None] if db.expiry_count else []
     for key in each(expired):
         db.reclaim(key)
-    return [key for key in each(keys) if key in db.values[slot]] if expired else keys
+    return [key for key in each(keys) if key in db.table] if expired else keys
 
 
 def _frames_of_slot(db: Database, slot: int, keys: list[bytes], level: int) -> Iterator[Frame]:
-    values, expiry_times = db.values[slot], db.expiry_times(slot)
+    values, has_times = db.table, db.table.count_in_slot(slot, True) > 0
     plain: Plain = {}
     others: list[Other] = []
     size_bytes = 0
@@ -127,7 +128,8 @@ def _frames_of_slot(db: Database, slot: int, keys: list[bytes], level: int) -> I
         rest: Iterator[tuple[int, Any]] = iter(())
         if type(value) in PLAIN:
             plain[key] = cast("bytes | int", value)
-            size_bytes += cost_of(value)
+            # Where a frame ends is part of the parcel, so these sizes are the same in every version.
+            size_bytes += (len(value) + 48) & -16 if type(value) is bytes else 32
         else:
             rest = _pieces_of(value, level)
             plain[key] = None
@@ -136,7 +138,7 @@ def _frames_of_slot(db: Database, slot: int, keys: list[bytes], level: int) -> I
             size_bytes += len(_encode(others[-1]))
         following = next(rest, None)
         if following is not None or len(plain) == PIECE or size_bytes >= FRAME_BYTES or key is keys[-1]:
-            yield "keys", db.index, slot, plain, [*map(expiry_times.get, plain)] if expiry_times else None, others
+            yield "keys", db.index, slot, plain, [*map(db.stored_expiry, plain)] if has_times else None, others
             plain, others, size_bytes = {}, [], 0
         while following is not None:
             yield "keys", db.index, slot, {key: None}, None, [(key, *following)]

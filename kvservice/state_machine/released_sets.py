@@ -35,6 +35,6 @@ def _was_reported(db: Database, key: bytes) -> bool:
             return True
     old = db.peek(key)
     if old is None:
-        return db.order is not None or not 0 < len(db.values[slot_of(key)]) < _SMALL_SLOT_KEYS
+        return db.order is not None or not 0 < db.table.count_in_slot(slot_of(key)) < _SMALL_SLOT_KEYS
     has_expired = db.peek(key, db.clock.stamp_ms) is None
     return type(old) not in (bytes, int, bytearray) or (has_expired and db.notifications is not None)

@@ -1,9 +1,8 @@
 """Encodes the state as a snapshot while commands keep running, and loads a snapshot.
 
-A walk encodes the keys slot by slot, copy-on-write: before a slot that it has not reached changes, it takes a shallow
-copy (state_machine/snapshot_slot). So the snapshot shows the state at the start of the walk, and the first write to a
-slot of 60 keys takes a few microseconds longer. A large slot (one hash tag) is copied in up to 65,536 parts, one for
-each list of its index (keyspace/large_slots).
+A walk encodes the keys bucket by bucket (keyspace/key_table), copy-on-write: before a bucket that it has not reached
+changes, it takes a copy (state_machine/snapshot_slot). So the snapshot shows the state at the start of the walk, and
+the first write to a bucket takes a few microseconds longer.
 
 Layout of a chunk: msgpack [parts, answers, end]. A part is [database, slot, {key: int | bytes | nil}, expiries,
 others]: ``expiries`` is nil or one expiry time (ms) or nil for each key in order, ``others`` holds [key, type code,
@@ -14,26 +13,22 @@ Chunks with answers (the replies stored for request ids, oldest first) follow th
 Chunks with records of tables (state_machine/tables/registry) come last and have a fourth element: [[code, record], …].
 Version 1 wrote [parts, {database: number of keys} or nil]; that is read too.
 
-Guarantees: loading gives the same keys, and except in a large slot in the same order. A chunk is at most a little over
-256 KiB, unless a single string or answer is larger. FLUSHALL or SWAPDB during the walk does not affect it.
+Guarantees: loading gives the same keys. A chunk is at most a little over 256 KiB, unless a single string or answer is
+larger. FLUSHALL or SWAPDB during the walk does not affect it.
 Leaves to the caller: calling ``save_before`` ahead of every change; checksums and compression (persistence/snapshot).
-Cost (1 million keys of 16 bytes with values of 64, one core): 0.5 s to encode, at most 0.9 ms a slice of 1,000 keys; a
-write takes 9 us longer if it copies a slot; 0.4 s to load, 1.1 s with a TTL on every key.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import compress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import google_crc32c
 import msgspec
 
-from kvservice.keyspace.database import NO_VALUES, Database, TooFewDatabases
-from kvservice.keyspace.expiry_times import ExpiryTimes
-from kvservice.keyspace.large_slots import LargeSlotWalk, walks_of
+from kvservice.keyspace.database import Database, TooFewDatabases
+from kvservice.keyspace.key_table import SLOT_PLACES, KeyTable, Walk
 from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
 from kvservice.keyspace.values import Value
@@ -43,11 +38,8 @@ from kvservice.state_machine.tables.registry import CLASSES_BY_CODE, Record, Sta
 from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
 from replication.feature_level import NEWEST_LEVEL
 
-PASSED_MAX: Final = 256
-"""How many empty slots are skipped at once: that takes 1 us, against 0.1 us for each slot alone."""
-MANY_SLOTS: Final = 128
+MANY_BUCKETS: Final = 128
 """Less than a hundredth of the data."""
-ONES: Final = b"\x01" * PASSED_MAX
 
 ARRAY: Final = b"\xdd\x00\x00\x00\x00"
 """An array whose length is filled in when the chunk is closed."""
@@ -60,13 +52,9 @@ OPENING_TABLES: Final = 0x94
 
 DIGEST_MASK: Final = (1 << 64) - 1
 
-NOTHING: Final[dict[bytes, Value]] = {}
-
 Part = tuple[int, int, Plain, list[int | None] | None, list[Other] | None]
 
 End = tuple[dict[int, int], ChainState | None]
-
-Which = TypeVar("Which")
 
 _encoder: Final = msgspec.msgpack.Encoder()
 _decoder: Final = msgspec.msgpack.Decoder(tuple[list[Part], list[Answer], End | None])
@@ -121,21 +109,15 @@ class SnapshotWalk:
         self._chain = chain
         self._records = ((code, record) for code, records in tables for record in records)
         self._next_record = next(self._records, None)
-        self._captured = [
-            (db.index, list(db.values), list(db.expires), walks_of(db.large_slots, db.values))
-            for db in databases
-            if db.values is not NO_VALUES
-        ]
-        """The dicts of each database by slot, and the walks of its large slots. Saved slots are removed, so that
-        flushed keys can be freed."""
+        self._walks = [(db.index, Walk(db.table)) for db in databases if db.key_count]
+        """Those that are not done. Each keeps its table from lazy free if that is flushed."""
         self._free_lazily = {db.index: db.free_lazily for db in databases}
-        self._is_saved = bytearray(SLOTS)
-        self._next_slot = self._copied_slots = 0
+        self._copied_buckets = 0
         self._kept: deque[SnapshotSlot] = deque()
-        self._key_counts = {index: 0 for index, _values, _expires, _walks in self._captured}
+        self._key_counts = {index: 0 for index, _walk in self._walks}
         self.is_finished = self.is_abandoned = False
         self.on_many_copied: Callable[[], None] = lambda: None
-        """Called again and again while writes copy slots faster than they are encoded; never by ``next_slice``."""
+        """Called again and again while writes copy buckets faster than they are encoded; never by ``next_slice``."""
         self.encoded_bytes = 0
         self.digest = 0
         """Sum of the CRC-32C of all chunks, modulo 2^64."""
@@ -147,37 +129,24 @@ class SnapshotWalk:
 
     def save_before(self, slot: int, key: bytes) -> None:
         """Copy a key and its neighbours unless it is saved already; call it before the key changes. Hot path."""
-        if self._is_saved[slot]:
-            return
-        kept = len(self._kept)
-        self._copy(slot, LargeSlotWalk.take_around, key)
-        if self._is_saved[slot] or len(self._kept) > kept:
-            self._copied_slots += 1
-            if self._copied_slots % MANY_SLOTS == 0 and len(self._kept) > len(self._captured):
-                self.on_many_copied()
+        for index, walk in self._walks:
+            if (span := walk.take_around(key)) and self._copy(index, walk.table, *span):
+                self._copied_buckets += 1
+                if self._copied_buckets % MANY_BUCKETS == 0 and len(self._kept) > len(self._walks):
+                    self.on_many_copied()
 
-    def _copy(self, slot: int, take: Callable[[LargeSlotWalk, Which], Sequence[bytes]], which: Which) -> None:
-        """Copy a slot of every database. Where it is large, copy only the keys that ``take`` returns."""
-        is_whole = True
-        for index, values, expires, walks in self._captured:
-            if slot in walks:
-                if keys := take(walks[slot], which):
-                    self._kept.append(SnapshotSlot(index, slot, *_some(keys, values[slot], expires[slot]), self._level))
-                if not walks[slot].is_done:
-                    is_whole = False
-                    continue
-                del walks[slot]
-            elif values[slot]:
-                self._kept.append(SnapshotSlot(index, slot, values[slot], expires[slot], self._level))
-            values[slot], expires[slot] = NOTHING, None
-        self._is_saved[slot] = is_whole
+    def _copy(self, index: int, table: KeyTable, first: int, end: int) -> bool:
+        """Copy the keys of a span that has at most one bucket; return whether there are any."""
+        values, times = table.entries_in(first, end)
+        if values:
+            self._kept.append(SnapshotSlot(index, (end - 1) // SLOT_PLACES, values, times, self._level))
+        return bool(values)
 
     def abandon(self) -> None:
         """Free the old values and keep no more, even within a command. ``next_slice`` then raises MemoryError."""
         self.is_abandoned = True
-        self._is_saved = bytearray(b"\x01" * SLOTS)
         self._kept.clear()
-        self._captured.clear()
+        self._walks = []
 
     def next_slice(self, budget_keys: int) -> bytes | None:
         """Return the next chunk after encoding about ``budget_keys`` keys at most, or None after the last one."""
@@ -189,19 +158,20 @@ class SnapshotWalk:
         parts = 0
         budget = budget_keys
         while budget > 0 and len(chunk) < CHUNK_BYTES:
-            # Copied slots come first, so that their memory is freed soon.
+            # Copied buckets come first, so that their memory is freed soon.
             if self._kept:
                 added = self._encode_kept(self._kept[0], budget, chunk)
                 parts += added > 0
                 budget -= added
-            elif self._next_slot < SLOTS:
-                budget -= self._pass_slots(budget) * len(self._captured)
+            elif self._walks:
+                self._copy_next()
+                budget -= not self._kept
             else:
                 break
         chunk[2:6] = parts.to_bytes(4, "big")
         # A chunk holds parts, or else what follows the keys: the answers and then the table records.
         answers = [] if parts else self._some_answers(budget)
-        has_all_keys = self._next_slot == SLOTS and not self._kept
+        has_all_keys = not self._walks and not self._kept
         records = self._some_records(budget) if has_all_keys and not parts and not self._answers else b""
         self.is_finished = has_all_keys and not self._answers and self._next_record is None
         _encoder.encode_into([answer.record for answer in answers], chunk, -1)
@@ -214,26 +184,19 @@ class SnapshotWalk:
         self.digest = (self.digest + int(google_crc32c.value(encoded))) & DIGEST_MASK
         return encoded
 
-    def _pass_slots(self, budget: int) -> int:
-        """Skip empty slots, or copy the next slot or a part of it; return the number of slots visited."""
-        first = self._next_slot
-        end = min(first + PASSED_MAX, SLOTS)
-        if self._captured:
-            end = min(end, first + -(-budget // len(self._captured)))
-            end = min([next(compress(range(first, end), values[first:end]), end) for _, values, _, _ in self._captured])
-        if end == first:
-            self._copy(first, LargeSlotWalk.take_next, budget)
-            self._next_slot += self._is_saved[first]
-            # A part whose keys were all copied before has still been searched for.
-            return 1 if self._kept or self._is_saved[first] else budget
-        self._is_saved[first:end] = ONES[: end - first]
-        self._next_slot = end
-        return end - first
+    def _copy_next(self) -> None:
+        """Copy the next bucket that no write has copied."""
+        index, walk = self._walks[0]
+        if not walk.is_done:
+            self._copy(index, walk.table, *walk.take_next(1))
+        if walk.is_done:
+            # A new list, because ``save_before`` may be looping over the old one.
+            self._walks = self._walks[1:]
 
     def _some_answers(self, budget: int) -> list[Answer]:
         """Return the next answers, once all keys are encoded."""
         answers: list[Answer] = []
-        if self._next_slot == SLOTS and not self._kept:
+        if not self._walks and not self._kept:
             size = 0
             while self._answers and len(answers) < budget and size < CHUNK_BYTES:
                 answers.append(self._answers.popleft())
@@ -252,7 +215,7 @@ class SnapshotWalk:
         return bytes(encoded) if count else b""
 
     def _encode_kept(self, kept: SnapshotSlot, budget: int, chunk: bytearray) -> int:
-        """Encode a slot, or a part of it; return how many keys and elements that were."""
+        """Encode a copy, or a part of it; return how many keys and elements that were."""
         if kept.is_small():
             values, others, continues, elements = kept.values, None, False, len(kept.values)
             self._kept.popleft()
@@ -264,21 +227,11 @@ class SnapshotWalk:
             values, others, continues, elements = part
             self._free_lazily[kept.db](kept.done)
             kept.done.clear()
-        expiries = list(map(kept.expiries.get, values)) if kept.expiries and not continues else None
+        expiries = None if continues else kept.times_of(values)
         _encoder.encode_into((kept.db, kept.slot, values, expiries, others or None), chunk, -1)
         if not continues:
             self._key_counts[kept.db] += len(values)
         return elements
-
-
-def _some(
-    keys: Sequence[bytes], values: dict[bytes, Value], expiries: ExpiryTimes | None
-) -> tuple[dict[bytes, Value], ExpiryTimes]:
-    """Return the values and expiry times of some keys of a slot."""
-    times = ExpiryTimes()
-    if expiries:
-        times.load(keys, [*map(expiries.get, keys)])
-    return dict(zip(keys, map(values.__getitem__, keys), strict=True)), times
 
 
 class SnapshotLoader:
@@ -366,10 +319,13 @@ def _load_part(
         if code not in VALUE_TYPES_BY_CODE:
             raise SnapshotDataTooNew(f"holds values of the kind {code}, which this version does not know")
         try:
-            if key in db.values[slot]:
-                db.load_piece(slot, key, frozen)
+            if key in db.table:
+                db.load_piece(key, frozen)
                 return
             plain[key] = VALUE_TYPES_BY_CODE[code].thawed(frozen)
         except (ArithmeticError, TypeError, ValueError) as error:
             raise SnapshotDataDamaged(f"invalid value of type {code}: {error}") from error
-    db.load_slot(slot, plain, expiries)  # type: ignore[arg-type]  # every None is replaced by now
+    try:
+        db.load_slot(slot, plain, expiries)  # type: ignore[arg-type]  # every None is replaced by now
+    except (ArithmeticError, TypeError, ValueError) as error:
+        raise SnapshotDataDamaged(f"invalid keys of slot {slot}: {error}") from error

@@ -1,4 +1,4 @@
-"""A copy of a slot, or of some of its keys, at the start of a snapshot (state_machine/snapshot), handed out in parts.
+"""A copy of some keys of a slot at the start of a snapshot (state_machine/snapshot), handed out in parts.
 
 Immutable values are shared and the others are copied. The copy of a collection shares its blocks, so copying a million
 elements takes 2 ms.
@@ -15,7 +15,6 @@ from itertools import chain
 from sys import getsizeof
 from typing import Any, Final, NamedTuple, cast
 
-from kvservice.keyspace.expiry_times import ExpiryTimes
 from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
 from kvservice.keyspace.value_types import STRING_PIECE_CODE, VALUE_TYPES, type_of
 from kvservice.keyspace.values import Value, cost_of
@@ -26,8 +25,6 @@ from kvservice.structures.untracked import untracked
 
 CHUNK_BYTES: Final = 256 * 1024
 """A chunk is closed when it has this size: a piece that a thread compresses in about a millisecond."""
-SLOT_KEYS_MAX: Final = 1024
-"""A slot of more keys (one hash tag) is encoded in several parts, so that no slice takes much longer than asked."""
 NUMBER_BYTES: Final = 9
 PAGE_ELEMENTS: Final = 100
 """How far the reader of a collection may be ahead of what was asked for."""
@@ -53,18 +50,18 @@ class Part(NamedTuple):
 
 
 class SnapshotSlot:
-    """The copied content of one slot of one database."""
+    """Some keys of one slot of one database. It takes over what ``KeyTable.entries_in`` has returned."""
 
-    __slots__ = ("_copies", "_is_plain", "_items", "_level", "_open", "db", "done", "expiries", "slot", "values")
+    __slots__ = ("_copies", "_is_plain", "_items", "_level", "_open", "_times", "db", "done", "slot", "values")
 
     def __init__(
-        self, db: int, slot: int, values: dict[bytes, Value], expiries: ExpiryTimes | None, level: int
+        self, db: int, slot: int, values: dict[bytes, Value], times: list[int | None] | None, level: int
     ) -> None:
         self._level = level
         self.db = db
         self.slot = slot
-        self.expiries = expiries.copy() if expiries else None
-        self.values: dict[bytes, Any] = untracked(dict(values))
+        self._times = times
+        self.values: dict[bytes, Any] = untracked(values)
         self._copies: dict[bytes, Value] = {}
         """Copies of the mutable values."""
         self._is_plain = PLAIN.issuperset(map(type, values.values()))
@@ -81,9 +78,15 @@ class SnapshotSlot:
         self.done: list[InPieces] = []
         """Copies of large values that are completely handed out."""
 
+    def times_of(self, values: Plain) -> list[int | None] | None:
+        """Return the expiry times of all keys or of a part."""
+        if self._times is None or values is self.values:
+            return self._times
+        return [*map(dict(zip(self.values, self._times, strict=True)).__getitem__, values)]
+
     def is_small(self) -> bool:
-        """Return whether the slot fits into one part and has only ``bytes`` and ``int`` values."""
-        if len(self.values) > SLOT_KEYS_MAX or not self._is_plain:
+        """Return whether the copy fits into one part and has only ``bytes`` and ``int`` values."""
+        if not self._is_plain:
             return False
         return sum(map(getsizeof, self.values.values())) <= CHUNK_BYTES
 

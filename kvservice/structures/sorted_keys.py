@@ -91,16 +91,6 @@ class SortedKeys:
         if first < len(self.blocks):
             self._join(first)
 
-    def exchange(self, key: bytes) -> None:
-        """Replace a stored key with this equal object."""
-        number = bisect_left(self._lasts, key)
-        if number < len(self._lasts):
-            block = self.blocks[number]
-            at = bisect_left(block, key)
-            if block[at] == key:
-                block[at] = key
-                self._lasts[number] = block[-1]
-
     def _join(self, number: int) -> None:
         """Merge a shrunken block with a neighbour if both are small; drop it if it is empty."""
         blocks = self.blocks

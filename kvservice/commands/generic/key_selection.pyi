@@ -1,10 +1,10 @@
-"""The loops of SCAN and KEYS over slots and their keys."""
+"""The loops of SCAN and KEYS over the table."""
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container
 from typing import Any, final
 
-from kvservice.keyspace.database import Clock, SlotExpiryTimes, SlotValues
-from kvservice.keyspace.large_slots import LargeSlot
+from kvservice.keyspace.database import Clock
+from kvservice.keyspace.key_table import KeyTable
 from kvservice.protocol.glob import Matches
 
 @final
@@ -13,8 +13,7 @@ class Selection:
 
     def __init__(
         self,
-        values: SlotValues,
-        expires: SlotExpiryTimes,
+        table: KeyTable,
         clock: Clock,
         matches: Matches | None,
         classes: Container[type] | None,
@@ -25,11 +24,8 @@ class Selection:
     def found(self) -> list[Any]:
         """The keys that were selected so far."""
 
-    def take_keys(self, slot: int, keys: Iterable[bytes], /) -> None:
-        """Select among some keys of a slot, whatever their types are."""
+    def take(self, first: int, end: int, /) -> None:
+        """Select in a span of the table's places."""
 
-    def take_slots(self, slot: int, count: int, /) -> int:
-        """Select in whole slots from one on, until these had ``count`` keys; return the next slot."""
-
-    def scan(self, cursor: int, count: int, end: int, indexes: Mapping[int, LargeSlot], /) -> int:
+    def scan(self, cursor: int, count: int, end: int, /) -> int:
         """Select among about ``count`` keys from a cursor on, before the slot ``end``; return the next cursor."""

@@ -1,45 +1,31 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, binding=False
-"""The loops of SCAN and KEYS over slots and their keys. scan.py describes cursors and positions.
+"""The loops of SCAN and KEYS over the table. scan.py describes cursors and positions.
 
-Guarantees: nothing is changed. The order is that of the slots, and in a part of a slot that of the positions.
-Leaves to the caller: changing no key while a call is paused.
+Guarantees: nothing is changed. The order is that of the slots. No reference into the table is held during a pause.
 """
 
 cimport cython
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from cpython.dict cimport PyDict_Next
-from cpython.object cimport PyObject
-from libc.string cimport memcmp
+from cpython.bytes cimport PyBytes_FromStringAndSize
+from libc.stdint cimport INT64_MIN, uint64_t
+from libc.stdlib cimport qsort
 
-from kvservice.keyspace.database_compiled cimport crc32_at, dict_size, list_item
-from kvservice.keyspace.expiry_times cimport ExpiryTimes
+from kvservice.keyspace.key_table cimport BUCKET_CAPACITY, CRC_AT, DROPPED_CRC_BITS, SLOT_AT, Entry, KeyTable, Span
+from kvservice.keyspace.slots cimport crc32_at
 from kvservice.protocol.glob_segments cimport Segments
 
-from kvservice.keyspace import large_slots, pausing
-from kvservice.keyspace.database import EMPTY_SLOT
-
-cdef extern from "Python.h":
-    ctypedef struct PyDictObject:
-        void* ma_keys
-    PyObject** items_of "PySequence_Fast_ITEMS"(object items) noexcept
-    void prefetch "__builtin_prefetch"(const void* address) noexcept nogil
+from kvservice.keyspace import pausing
 
 cdef enum:
-    QUEUED_MAX = 32  # keys that are fetched from memory at the same time
-    SLOTS_AHEAD = 8
-    RUN = 16  # slots that are skipped together if all are empty, as nearly all of a small database are
+    SLOTS = 16384
+    POSITION_BITS = 32
+    NUMBER_BITS = 8  # enough for the number of an entry in its bucket
 
-cdef long long POSITIONS = 1LL << 32
 cdef Py_ssize_t PIECE = pausing.PIECE
-cdef int LIST_BITS = large_slots.LIST_BITS
-cdef PyObject* EMPTY_RUN[RUN]
-for _at in range(RUN):
-    EMPTY_RUN[_at] = <PyObject*>EMPTY_SLOT
 
-cdef struct Queued:
-    PyObject* key
-    PyObject* value
-    Py_ssize_t slot
+
+cdef int _compare(const void* left, const void* right) noexcept nogil:
+    cdef uint64_t one = (<const uint64_t*>left)[0], other = (<const uint64_t*>right)[0]
+    return (one > other) - (one < other)
 
 
 @cython.final
@@ -47,150 +33,115 @@ cdef class Selection:
     """Collects the unexpired keys of a database that match a pattern and have a type."""
 
     cdef readonly list found
-    cdef list _values, _expires
-    cdef object _clock, _matches, _classes
+    cdef KeyTable _table
+    cdef object _clock, _classes
+    cdef Segments _segments
+    cdef object _matches  # for any other pattern
     cdef long long _now_ms
     cdef bint _pauses
-    cdef Py_ssize_t _seen
+    cdef Py_ssize_t _seen, _matched
 
-    def __cinit__(self, list values not None, list expires not None, clock, matches, classes, bint pauses, /):
+    def __cinit__(self, KeyTable table not None, clock, matches, classes, bint pauses, /):
         self.found = []
-        self._values, self._expires, self._clock, self._now_ms = values, expires, clock, clock.now_ms
-        self._matches, self._classes, self._pauses = matches, classes, pauses
+        self._table, self._clock, self._now_ms, self._classes, self._pauses = table, clock, clock.now_ms, classes, pauses
+        if type(matches) is Segments:
+            self._segments = matches
+        else:
+            self._matches = matches
 
-    def take_keys(self, Py_ssize_t slot, keys, /):
-        """Select among some keys of a slot, whatever their types are."""
-        for key in keys:
-            if self._is_wanted(key, None) and self._is_live(slot, key):
-                self.found.append(key)
+    def take(self, uint64_t first, uint64_t end, /):
+        """Select in a span of the table's places."""
+        self._take_span(first, end)
 
-    def take_slots(self, Py_ssize_t slot, Py_ssize_t count, /):
-        """Select in whole slots from one on, until these had ``count`` keys; return the next slot."""
-        slot = self._take_fitting(slot, len(self._values), &count)
-        if count > 0 and slot < len(self._values):
-            count = len(self._values[slot])
-            return self._take_fitting(slot, slot + 1, &count)
-        return slot
-
-    def scan(self, unsigned long long cursor, Py_ssize_t count, Py_ssize_t end, indexes, /):
+    def scan(self, uint64_t cursor, Py_ssize_t count, uint64_t end, /):
         """Select among about ``count`` keys from a cursor on, before the slot ``end``; return the next cursor."""
-        cdef Py_ssize_t slot = cursor // POSITIONS
-        cdef long long position = cursor % POSITIONS
-        end = min(end, len(self._values))
-        while True:
-            if not position:
-                slot = self._take_fitting(slot, end, &count)
-            if slot >= end:
-                return end % len(self._values) * POSITIONS
-            if count <= 0:
-                return slot * POSITIONS
-            position = self._take_page(slot, position, &count, indexes.get(slot))
-            if position:
-                return slot * POSITIONS + position
-            slot += 1
-
-    cdef Py_ssize_t _take_fitting(self, Py_ssize_t slot, Py_ssize_t end, Py_ssize_t* count) except -1:
-        """Select in whole slots while ``count`` has room for their keys; return the first slot that has more."""
-        cdef Queued[QUEUED_MAX] queue
-        cdef Py_ssize_t at, queued = 0
-        cdef PyObject* values = <PyObject*>self._values
-        cdef PyObject* keys
+        cdef Entry[BUCKET_CAPACITY] entries
+        cdef Span span
+        cdef Py_ssize_t found
+        cdef uint64_t slot = cursor >> POSITION_BITS, position = cursor & 0xFFFFFFFFu
+        end = min(end, <uint64_t>SLOTS)
         while slot < end:
-            if not slot % RUN and slot + RUN <= end:
-                if not memcmp(items_of(self._values) + slot, EMPTY_RUN, sizeof(EMPTY_RUN)):
-                    slot += RUN
-                    continue
-            if slot + 2 * SLOTS_AHEAD < end:
-                prefetch(list_item(values, slot + 2 * SLOTS_AHEAD))
-                keys = <PyObject*>(<PyDictObject*>list_item(values, slot + SLOTS_AHEAD)).ma_keys
-                prefetch(keys)
-                prefetch(<char*>keys + 64)
-            keys = list_item(values, slot)
-            if dict_size(keys):
-                if dict_size(keys) > count[0]:
+            if count <= 0:
+                return slot << POSITION_BITS
+            if not position:
+                # Skip the empty slots, and take one that is a single bucket at once if ``count`` has room for it.
+                span = Span(slot << SLOT_AT, end << SLOT_AT)
+                found = self._table.read_bucket(&span, entries)
+                if found < 0:
                     break
-                count[0] -= dict_size(keys)
-                stored, at = <object>keys, 0
-                while PyDict_Next(stored, &at, &queue[queued].key, &queue[queued].value):
-                    prefetch(<char*>queue[queued].key + 16)
-                    prefetch(<char*>queue[queued].key + 47)
-                    queue[queued].slot = slot
-                    queued += 1
-                    if queued == QUEUED_MAX:
-                        self._take_queued(queue, queued)
-                        queued = 0
-                        self._pace(QUEUED_MAX)
+                slot = span.first >> SLOT_AT
+                if found <= count and found == self._table.count_in(slot):
+                    self._take_all(entries, found)
+                    count -= found
+                    slot += 1
+                    continue
+            position = self._take_page(slot, position, &count)
+            if position:
+                return slot << POSITION_BITS | position
             slot += 1
-        self._take_queued(queue, queued)
-        return slot
+        return end % SLOTS << POSITION_BITS
 
-    cdef int _take_queued(self, Queued* queue, Py_ssize_t count) except -1:
-        cdef Py_ssize_t at
-        for at in range(count):
-            if self._is_wanted(<object>queue[at].key, <object>queue[at].value):
-                if self._is_live(queue[at].slot, <object>queue[at].key):
-                    self.found.append(<object>queue[at].key)
+    cdef int _take_span(self, uint64_t first, uint64_t end) except -1:
+        cdef Entry[BUCKET_CAPACITY] entries
+        cdef Span span = Span(first, end)
+        cdef Py_ssize_t found = self._table.read_bucket(&span, entries)
+        while found >= 0:
+            self._take_all(entries, found)
+            span.first, span.end = span.end, end
+            found = self._table.read_bucket(&span, entries)
         return 0
 
-    cdef long long _take_page(self, Py_ssize_t slot, long long first, Py_ssize_t* count, index) except -1:
+    cdef long long _take_page(self, uint64_t slot, uint64_t first, Py_ssize_t* count) except -1:
         """Select among ``count`` keys of a slot from a position on; return the next position, or 0 if none is left."""
-        cdef Py_ssize_t at, wanted = count[0]
-        cdef long long number, stop = POSITIONS, last = -1
-        cdef list placed = []
-        stored = self._values[slot]
-        if index is not None:
-            lists = index.lists
-            for number in range(first >> LIST_BITS, POSITIONS >> LIST_BITS):
-                if (keys := lists.get(number)) is not None and _place(placed, keys, first, stop) > wanted:
-                    break
-        else:
-            if wanted < len(stored):
-                # Positions are evenly spread, so this part of the slot nearly always has enough keys.
-                stop = first + (2 * wanted + 8) * (POSITIONS // len(stored))
-            if _place(placed, stored, first, stop) <= wanted and stop < POSITIONS:
-                _place(placed, stored, stop, POSITIONS)
-        placed.sort()
-        for at in range(len(placed)):
-            pair = <tuple>placed[at]
-            number, key = pair[0], pair[1]
-            if at >= wanted and number != last:
-                break
-            last = number
-            if self._is_live(slot, key):
-                count[0] -= 1
-                if self._is_wanted(key, None if self._classes is None else stored[key]):
-                    self.found.append(key)
-            self._pace(1)
-        return last + 1 if len(placed) > wanted else 0
+        cdef Entry[BUCKET_CAPACITY] entries
+        cdef uint64_t[BUCKET_CAPACITY] ordered
+        cdef uint64_t position, group, last_group = first >> DROPPED_CRC_BITS, end = (slot + 1) << SLOT_AT
+        cdef Span span = Span(slot << SLOT_AT | last_group << CRC_AT, end)
+        cdef Py_ssize_t at, found = self._table.read_bucket(&span, entries)
+        while found >= 0:
+            for at in range(found):
+                ordered[at] = <uint64_t>crc32_at(entries[at].key.start, entries[at].key.size) << NUMBER_BITS | at
+            qsort(ordered, found, sizeof(uint64_t), _compare)
+            for at in range(found):
+                position = ordered[at] >> NUMBER_BITS
+                group = position >> DROPPED_CRC_BITS
+                if position >= first:
+                    if count[0] <= 0 and group != last_group:
+                        self._end_bucket(found)
+                        return group << DROPPED_CRC_BITS
+                    last_group = group
+                    count[0] -= self._take(&entries[ordered[at] & ((1 << NUMBER_BITS) - 1)])
+            self._end_bucket(found)
+            span.first, span.end = span.end, end
+            found = self._table.read_bucket(&span, entries)
+        return 0
 
-    cdef inline bint _is_wanted(self, key, value) except -1:
-        if type(self._matches) is Segments:
-            if not (<Segments>self._matches).match(<unsigned char*>PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)):
-                return False
-        elif self._matches is not None and not self._matches(key):
+    cdef int _take_all(self, const Entry* entries, Py_ssize_t found) except -1:
+        cdef Py_ssize_t at
+        for at in range(found):
+            self._take(entries + at)
+        return self._end_bucket(found)
+
+    cdef bint _take(self, const Entry* entry) except -1:
+        """Select a key, unless its type or a simple pattern rules it out; return whether it is live."""
+        if INT64_MIN < entry.expiry_ms <= self._now_ms and self._clock.is_expired(entry.expiry_ms):
             return False
-        return self._classes is None or type(value) in self._classes
-
-    cdef bint _is_live(self, Py_ssize_t slot, key) except -1:
-        cdef long long expiry_ms = 0
-        cdef ExpiryTimes times = self._expires[slot]
-        if times is None or times._earliest_ms > self._now_ms or not times.find(key, &expiry_ms):
+        if self._segments is not None and not self._segments.match(<unsigned char*>entry.key.start, entry.key.size):
             return True
-        return expiry_ms > self._now_ms or not self._clock.is_expired(expiry_ms)
+        if self._classes is None or (bytes if entry.value == NULL else type(<object>entry.value)) in self._classes:
+            if entry.long_key != NULL:
+                self.found.append(<object>entry.long_key)
+            else:
+                self.found.append(PyBytes_FromStringAndSize(entry.key.start, entry.key.size))
+        return True
 
-    cdef int _pace(self, Py_ssize_t keys) except -1:
+    cdef int _end_bucket(self, Py_ssize_t keys) except -1:
+        """Do what may pause, now that the entries of a bucket are no longer needed."""
+        if self._matches is not None:
+            self.found[self._matched :] = list(filter(self._matches, self.found[self._matched :]))
+            self._matched = len(self.found)
         self._seen += keys
         if self._seen >= PIECE and self._pauses:
             self._seen = 0
             pausing.pause()
         return 0
-
-
-cdef Py_ssize_t _place(list placed, keys, long long first, long long stop) except -1:
-    """Append the keys in a range of positions, each after its position; return the length of the list."""
-    cdef long long position
-    for key in keys:
-        position = crc32_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-        if first <= position < stop:
-            placed.append((position, key))
-    return len(placed)

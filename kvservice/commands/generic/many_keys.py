@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kvservice.keyspace.key_table import NO_TIME
 from kvservice.keyspace.paged_string import PagedString
-from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
@@ -28,7 +28,7 @@ class ManyKeys:
     def __init__(self, ctx: Context, args: Args) -> None:
         self._ctx, self._args = ctx, args
         ctx.db.require_logged_expiries()
-        self._values, self._expires = list(ctx.db.values), list(ctx.db.expires)
+        self._table = ctx.db.table
         self._is_expired = ctx.clock.copy().is_expired
         self._kept: dict[bytes, Value | None] = untracked({})
         """What the keys that have changed since held when the read began."""
@@ -39,24 +39,18 @@ class ManyKeys:
     def save_before(self, slot: int, key: bytes) -> None:
         """Keep the value of a key that is about to change."""
         if key not in self._kept:
-            expiries = self._expires[slot]
-            is_due = expiries is not None and key in expiries and self._is_expired(expiries[key])
-            self._kept[key] = None if is_due else _frozen(self._values[slot].get(key))
+            self._kept[key] = _frozen(self._live_value(key))
+
+    def _live_value(self, key: bytes) -> Value | None:
+        expiry_ms = self._table.time_of(key)
+        return None if expiry_ms != NO_TIME and self._is_expired(expiry_ms) else self._table.get(key)
 
     def step(self, budget_keys: int) -> bool:
         """Look up the next keys."""
         self.used = keys = self._args[self._next : self._next + budget_keys]
         self._next += len(keys)
-        values, expires, is_expired, kept = self._values, self._expires, self._is_expired, self._kept
-        found: list[Value | None] = []
-        for key in keys:
-            if key in kept:
-                found.append(kept[key])
-                continue
-            slot = slot_of(key)
-            expiries = expires[slot]
-            is_due = expiries is not None and key in expiries and is_expired(expiries[key])
-            found.append(None if is_due else values[slot].get(key))
+        kept = self._kept
+        found = [kept[key] if key in kept else self._live_value(key) for key in keys]
         missing = [key for key, value in zip(keys, found, strict=True) if value is None]
         for key in missing:
             self._ctx.missed(key)

@@ -5,7 +5,8 @@ position is the CRC-32 of its name, so both parts depend on the name alone. A ke
 found when the scan passes its position, whatever other keys are added or removed, on any node, and across failovers.
 
 Guarantees: SCAN returns every key that exists from the start of an iteration to its end. A call returns about COUNT
-keys before filtering. Keys with the same position are returned together, so that the next cursor can point past them.
+keys before filtering. Keys whose positions differ only in the low 10 bits come together, as the table does not
+order them.
 Leaves to the caller: nothing; any client may use a cursor at any time.
 Reference: the Redis command pages of SCAN and KEYS.
 """
@@ -20,11 +21,11 @@ from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.generic.key_selection import Selection
 from kvservice.errors import RequestError
-from kvservice.keyspace.database import EMPTY_SLOT, Database
-from kvservice.keyspace.large_slots import walks_of
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.key_table import PLACES
+from kvservice.keyspace.key_table import Walk as TableWalk
 from kvservice.keyspace.slots import SLOTS, key_in_slot
 from kvservice.keyspace.value_types import VALUE_TYPES
-from kvservice.keyspace.values import INT64_MAX
 from kvservice.protocol.glob import is_literal, matcher
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CheckedAs, Walk
@@ -84,7 +85,7 @@ def options_of(args: Args, start: int, *, has_type: bool = True) -> tuple[int, b
 def _selection(db: Database, pattern: bytes | None, type_name: bytes | None = None) -> Selection:
     matches = None if pattern is None or pattern == b"*" else matcher(pattern)
     classes = None if type_name is None else CLASSES_BY_TYPE.get(type_name, ())
-    return Selection(db.values, db.expires, db.clock, matches, classes, True)
+    return Selection(db.table, db.clock, matches, classes, True)
 
 
 def begin_keys(ctx: Context, args: Args) -> Walk | None:
@@ -107,7 +108,7 @@ def keys(ctx: Context, args: Args) -> Reply:
         return [pattern] if db.get(pattern) is not None else []
     ctx.expect(db.key_count)
     selection = _selection(db, pattern)
-    selection.take_slots(0, INT64_MAX)
+    selection.take(0, PLACES)
     return selection.found
 
 
@@ -149,7 +150,7 @@ def _scan(ctx: Context, args: Args, end: int, count_max: int) -> Reply:
     if count > AT_ONCE_KEYS:
         ctx.expect(min(count, db.key_count))
     selection = _selection(db, pattern, type_name)
-    return [b"%d" % selection.scan(cursor, count, end, db.large_slots), selection.found]
+    return [b"%d" % selection.scan(cursor, count, end), selection.found]
 
 
 class Listing:
@@ -157,35 +158,22 @@ class Listing:
 
     def __init__(self, ctx: Context, pattern: bytes) -> None:
         ctx.db.require_logged_expiries()
-        self._unread = list(ctx.db.values)
-        """The slots. One that is read out of its turn, early or in parts, is empty here."""
-        self._walks = walks_of(ctx.db.large_slots, self._unread)
-        for slot in self._walks:
-            self._unread[slot] = EMPTY_SLOT
+        self._walk = TableWalk(ctx.db.table)
         matches = None if pattern == b"*" else matcher(pattern)
-        self._selection = Selection(self._unread, list(ctx.db.expires), ctx.clock.copy(), matches, None, False)
+        self._selection = Selection(ctx.db.table, ctx.clock.copy(), matches, None, False)
         untracked(self._selection.found)
-        self._slot = 0
         self.used: Sequence[bytes] = ()
 
     def save_before(self, slot: int, key: bytes) -> None:
-        """Read a slot early, or the part of a large one with this key, because it is about to change."""
-        if slot in self._walks:
-            self._selection.take_keys(slot, self._walks[slot].take_around(key))
-        elif slot >= self._slot:
-            self._selection.take_keys(slot, self._unread[slot])
-            self._unread[slot] = EMPTY_SLOT
+        """Read the bucket of a key early, because it is about to change."""
+        if span := self._walk.take_around(key):
+            self._selection.take(*span)
 
     def step(self, budget_keys: int) -> bool:
-        """Read the next slots, and after them the next part of a large one."""
-        if self._slot < SLOTS:
-            self._slot = self._selection.take_slots(self._slot, budget_keys)
-        elif self._walks:
-            slot, walk = next(iter(self._walks.items()))
-            self._selection.take_keys(slot, walk.take_next(budget_keys))
-            if walk.is_done:
-                del self._walks[slot]
-        return self._slot == SLOTS and not self._walks
+        """Read the next keys."""
+        if not self._walk.is_done:
+            self._selection.take(*self._walk.take_next(budget_keys))
+        return self._walk.is_done
 
     def reply(self) -> Reply:
         """Return the keys."""
@@ -210,7 +198,7 @@ class LongScan:
         """Scan the next keys."""
         count = min(self._left, budget_keys)
         selection = _selection(self._db, self._pattern, self._type_name)
-        self._cursor = selection.scan(self._cursor, count, SLOTS, self._db.large_slots)
+        self._cursor = selection.scan(self._cursor, count, SLOTS)
         self._found += selection.found
         self._left -= count
         return self._left <= 0 or self._cursor == 0

@@ -27,7 +27,6 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.hashes.expired_fields import remove_expired_fields
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import PIECE, each, paced
-from kvservice.keyspace.slots import SLOTS
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args, no_keys
 from kvservice.state_machine.context import Context
@@ -40,7 +39,6 @@ from replication.feature_level import LEVEL_8
 AHEAD: Final = b"REDAN.TIME.AHEAD"
 BACK: Final = b"REDAN.TIME.BACK"
 LONG: Final = 1 << 30
-SLOTS_A_PIECE: Final = 16
 
 command = CommandGroup()
 
@@ -65,10 +63,9 @@ def _back(ctx: Context, args: Args) -> Reply:
     by_ms = clock.stamp_ms - to_ms
     for db in ctx.databases:
         ctx.db = db
-        for first in paced(range(0, SLOTS if db.key_count else 0, SLOTS_A_PIECE)):
-            for slot in range(first, first + SLOTS_A_PIECE):
-                _remove_expired_keys(db, slot)
-                _set_streams_back(db, slot, to_ms)
+        _remove_expired_keys(db)
+        for keys in paced(db.batches()):
+            _set_streams_back(db, keys, to_ms)
         remove_expired_fields(ctx)
     ctx.db = selected
     ctx.tables.of(LeaseTable).move_deadlines(-by_ms, ctx.databases)
@@ -81,19 +78,16 @@ def _back(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-def _remove_expired_keys(db: Database, slot: int) -> None:
-    expired_ms = db.clock.expired_ms
+def _remove_expired_keys(db: Database) -> None:
+    expired = [key for keys in paced(db.batches()) for key in keys if db.peek(key, db.clock.expired_ms) is None]
     # Nodes differ in which expired keys they still store, but must send the events of the others in one order.
-    for key in each(sorted([key for key, time_ms in db.expiry_times(slot).items() if time_ms <= expired_ms])):
+    for key in each(sorted(expired)):
         db.reclaim(key)
 
 
-def _set_streams_back(db: Database, slot: int, to_ms: int) -> None:
+def _set_streams_back(db: Database, keys: list[bytes], to_ms: int) -> None:
     """Restart the idle times of pending entries and consumers. Otherwise no consumer could claim those entries."""
-    values = db.values[slot]
-    if Stream not in map(type, values.values()):
-        return
-    for key in each([key for key, value in values.items() if type(value) is Stream and len(value.groups)]):
+    for key in [key for key in keys if type(value := db.table.object_at(key)) is Stream and len(value.groups)]:
         stream = db.opened(key)
         assert type(stream) is Stream
         for group in stream.groups.values():

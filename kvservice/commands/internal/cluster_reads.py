@@ -24,16 +24,14 @@ command = CommandGroup()
 def count_in_slot(ctx: Context, args: Args) -> Reply:
     """Return the number of unexpired keys in a slot of the database."""
     db, slot = ctx.db, int(args[1])
-    if not (expiries := db.expires[slot]):
-        return len(db.values[slot])
-    db.require_logged_expiries()
-    return len(db.values[slot]) - expiries.count_due(db.clock.expired_ms)
+    if db.table.count_in_slot(slot, True):
+        db.require_logged_expiries()
+    return db.table.count_in_slot(slot) - db.table.count_due_in_slot(slot, db.clock.expired_ms)
 
 
 @command.internal(KEYS_IN_SLOT, 3, "readonly")
 def keys_in_slot(ctx: Context, args: Args) -> Reply:
     """Return up to a given number of unexpired keys of a slot."""
     db, slot = ctx.db, int(args[1])
-    expiries = db.expiry_times(slot)
-    live = (key for key in db.values[slot] if key not in expiries or not db.is_expired(expiries[key]))
+    live = (key for keys in db.batches(slot) for key in keys if db.get(key) is not None)
     return list(islice(live, int(args[2])))

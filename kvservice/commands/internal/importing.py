@@ -41,7 +41,7 @@ from kvservice.commands.internal.held_deadlines import (
 from kvservice.errors import PlanRefused, RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import GENERIC
-from kvservice.keyspace.pausing import each_of, paced, pieces
+from kvservice.keyspace.pausing import paced, pieces
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.values import Value, compact
 from kvservice.protocol.reply import Reply
@@ -309,7 +309,7 @@ def release(ctx: Context, args: Args) -> Reply:
     takes_whole_slots = ctx.tables.level >= HELD_EXPIRY_IS_RELEASED_BY_SLOT
     for slot in range(first, end):
         limit = UNLIMITED if takes_whole_slots else budget
-        count = _release_keys(ctx, slot, limit) if db.expiry_times(slot) else 0
+        count = _release_keys(ctx, slot, limit) if db.table.count_in_slot(slot, True) else 0
         if count <= limit and len(db.expiring_hashes):
             count += _release_fields(ctx, slot, limit - count)
         budget -= count
@@ -319,14 +319,15 @@ def release(ctx: Context, args: Args) -> Reply:
 
 
 def _sorted(items: list[Any]) -> Iterator[Any]:
-    """Sort with pauses. All nodes must change the keys in the same order, whatever the order of their dicts."""
+    """Sort with pauses. All nodes must change the keys in the same order, whatever the order of their tables."""
     return chain.from_iterable(paced(Merger().in_order(map(list, pieces(items)), None, False)))
 
 
 def _release_keys(ctx: Context, slot: int, budget: int) -> int:
     """Release up to ``budget`` expiry times of keys in a slot; return how many were held."""
     db = ctx.db
-    found = [(key, due) for key, due in each_of(db.expiry_times(slot).items()) if 0 <= due - HOLD_MS < HELD_SPAN_MS]
+    times = ((key, db.table.time_of(key)) for keys in paced(db.batches(slot)) for key in keys)
+    found = [(key, due) for key, due in times if 0 <= due - HOLD_MS < HELD_SPAN_MS]
     for key, held_ms in islice(_sorted(found), budget):
         if ctx.clock.is_due(held_ms - HOLD_MS):
             dropped(ctx, key)
@@ -338,7 +339,8 @@ def _release_keys(ctx: Context, slot: int, budget: int) -> int:
 def _release_fields(ctx: Context, slot: int, budget: int) -> int:
     """Release up to ``budget`` deadlines of fields in a slot; return how many, or more than that if some are left."""
     db, count = ctx.db, 0
-    for key in _sorted([key for key, value in each_of(db.values[slot].items()) if type(value) is ExpiringHash]):
+    stored = chain.from_iterable(paced(db.batches(slot)))
+    for key in _sorted([key for key in stored if type(db.table.object_at(key)) is ExpiringHash]):
         # A key that has expired is still stored on some nodes.
         value = db.get(key)
         if isinstance(value, ExpiringHash) and (ranks := held_ranks(value)):

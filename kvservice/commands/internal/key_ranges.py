@@ -25,7 +25,7 @@ from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.generic.keys import delete
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.pausing import each_of
+from kvservice.keyspace.pausing import each_of, paced
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.reply import OK, Reply
@@ -146,9 +146,8 @@ def first_live(db: Database, first: bytes, end: bytes | None, count: int) -> lis
     if order is None:
         # The index is not ready, and the entry cannot wait for it: a full scan finds the same keys.
         found: list[bytes] = []
-        for slot, keys in each_of(enumerate(db.values)):
-            if inside := [key for key in keys if first <= key and (end is None or key < end)]:
-                found += db.live_among(slot, inside)
+        for keys in paced(db.batches()):
+            found += db.live_among([key for key in keys if first <= key and (end is None or key < end)])
         return nsmallest(count, each_of(found))
     live: list[bytes] = []
     while len(live) < count:

@@ -22,7 +22,6 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.keyspace.events import EVICTED
-from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args, no_keys
 from kvservice.state_machine.behaviour_levels import EVICTIONS_ARE_COUNTED
@@ -47,9 +46,9 @@ command = CommandGroup()
 def _expired(context: Context, args: Args) -> Reply:
     db, stamp_ms = context.db, context.clock.expired_ms
     for key in args[1:]:
-        slot = slot_of(key)
-        if db.notifications is not None and db.expiry_times(slot).get(key, stamp_ms + 1) <= stamp_ms:
-            db.notifications.remove_expired(db, slot, key)
+        expiry_ms = db.stored_expiry(key)
+        if db.notifications is not None and expiry_ms is not None and expiry_ms <= stamp_ms:
+            db.notifications.remove_expired(db, key)
     return OK
 
 

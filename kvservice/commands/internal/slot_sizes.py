@@ -8,12 +8,13 @@ removed.
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.key_table import SLOT_PLACES
 from kvservice.keyspace.slots import SLOTS
-from kvservice.keyspace.values import Value, cost_of, key_cost
+from kvservice.keyspace.values import key_cost
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
@@ -35,15 +36,16 @@ def _sizes(context: Context, args: Args) -> Reply:
     sizes: list[Reply] = []
     keys_left = KEYS_MAX
     for slot in range(first, min(first + SLOTS_MAX, SLOTS)):
-        filled = [values for database in databases if (values := database.values[slot])]
-        keys = sum(map(len, filled))
-        sizes += keys, sum(map(_bytes_of, filled))
+        keys = sum([database.table.count_in_slot(slot) for database in databases])
+        sizes += keys, sum([slot_bytes(database, slot) for database in databases]) if keys else 0
         if (keys_left := keys_left - keys) <= 0:
             break
     return sizes
 
 
-def _bytes_of(values: dict[bytes, Value]) -> int:
-    measured = min(len(values), MEASURED_KEYS_MAX)
-    size_bytes = sum(map(key_cost, islice(values, measured))) + sum(map(cost_of, islice(values.values(), measured)))
-    return size_bytes * len(values) // measured
+def slot_bytes(database: Database, slot: int) -> int:
+    """Return the memory of the keys and values in a slot; for a slot with many keys, an estimate."""
+    table, first = database.table, slot * SLOT_PLACES
+    keys = table.keys_in(first, table.advance(first, first + SLOT_PLACES, MEASURED_KEYS_MAX))
+    size_bytes = sum(map(key_cost, keys)) + sum(map(table.cost_at, keys))
+    return size_bytes * table.count_in_slot(slot) // max(1, len(keys))

@@ -181,7 +181,7 @@ def _keys_in(db: Database, definition: Definition) -> list[bytes]:
 
     schema, work = Schema(definition), Work(check)
     candidates = SortedSet()
-    for key in each_of(key for slot in db.filled_slots() for key in [*db.values[slot]]):
+    for key in each_of(db.table):
         if key.startswith(definition.prefixes) and type(db.get(key)) in schema.types:
             candidates.put(key, 0.0)
             if len(candidates) > DELETED_KEYS_MAX:

@@ -55,14 +55,14 @@ class ActiveExpiry:
         for database in self._machine.databases:
             if not database.expiry_count:
                 continue
-            if keys := database.expiry.passed(now_ms, limit):
+            if keys := sorted(database.table.due(now_ms, limit), key=database.table.time_of):
                 if len(keys) < limit // 2:
                     self._factor.reset()
                 self._is_in_flight = True
                 self._internal.ask(database.index, [[EXPIRE, *as_many_as_fit(keys)]], self._answered)
                 return
-            if (database.expiry.next_expiry_ms() or now_ms + 1) <= now_ms:
-                # The search has spent its limit, about 2 ms, on correcting outdated bounds of the expiry index.
+            if (database.table.earliest_ms() or now_ms + 1) <= now_ms:
+                # The search has spent its limit on correcting outdated bounds in the table.
                 self._timers.after(0, self.tick)
                 return
         self._factor.reset()

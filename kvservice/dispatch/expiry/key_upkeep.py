@@ -97,7 +97,7 @@ class KeyUpkeep:
         machine = self._machine
         now_ms = machine.clock.due_by(self._runner.wall_clock_ms())
         for database in machine.databases:
-            due_ms = database.expiry.next_expiry_ms() if database.expiry_count else None
+            due_ms = database.table.earliest_ms() if database.expiry_count else None
             if due_ms is not None and machine.clock.stamp_ms < due_ms <= now_ms:
                 self._router.move_time()
                 return

@@ -36,7 +36,6 @@ from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.errors import RequestError
 from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
-from kvservice.keyspace.memory import SPARSE_KEYS
 from kvservice.keyspace.pausing import pieces
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
@@ -53,8 +52,6 @@ from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 SLICE_VICTIMS: Final = 128
 """Keys evicted at a time, in about 5 ms. Other clients are served between two slices."""
 EVICTION_FACTOR: Final = 2
-MEASURE_SHARE: Final = 8
-"""A small keyspace whose dicts take this fraction of the limit is measured again once as many of its keys are gone."""
 AMPLE_ROOM_BYTES: Final = 1 << 30
 """More than clients can add between two ticks. With so much room below the default limit, writes skip the check."""
 TXN_NAME: Final = TXN.writing.decode().lower()
@@ -119,7 +116,7 @@ class MemoryLimit:
         self._session = EvictionSession(self)
         self._leaving: deque[list[Victim]] = deque()
         """The evictions in flight: one list for each proposal, in the order in which they will be answered."""
-        self._overhead_bytes = self._evicted_since_measured = 0
+        self._overhead_bytes = 0
         self._over_since_s: float | None = None
         """When memory was first seen above the limit; None while it is below."""
         self.refresh()
@@ -130,7 +127,7 @@ class MemoryLimit:
         this_node.on_config_changed.append(self.config_changed)
 
     def refresh(self) -> None:
-        """Update the overhead of the slot dictionaries, the statistics, and whether key accesses are recorded."""
+        """Update the overhead of the tables, the statistics, and whether key accesses are recorded."""
         self._overhead_bytes = self._machine.memory.overhead_bytes
         self._count_time_above()
         self._judge_room()
@@ -266,7 +263,7 @@ class MemoryLimit:
             if self._config.log_level == "debug":
                 chosen = logged_keys(key for _database, key in victims)
                 log.debug(Event.KEYS_EVICTED, count=count, db=victims[0][0], chosen=chosen)
-        self._measure_if_due(count)
+        self._overhead_bytes = self._machine.memory.overhead_bytes
         holds = self._holds
         for session in holds.sessions(Hold.EVICTION):
             # The invalidations are sent first: they were scheduled when the keys were deleted.
@@ -281,20 +278,6 @@ class MemoryLimit:
         if db.indexes is not None:
             for some in pieces(victims):
                 db.indexes.forget([key for number, key in some if not number and db.peek(key) is None])
-            self._overhead_bytes = machine.memory.overhead_bytes
-
-    def _measure_if_due(self, evicted: int) -> None:
-        """Count the slot dicts that evictions have freed. By the next regular measurement, all keys could be gone."""
-        machine = self._machine
-        self._evicted_since_measured += evicted
-        is_notable = MEASURE_SHARE * self._overhead_bytes > self._budget.maxmemory
-        if self._evicted_since_measured < SLICE_VICTIMS or not is_notable or machine.is_paused:
-            return
-        keys = sum([database.key_count for database in machine.databases])
-        if keys < min(SPARSE_KEYS, MEASURE_SHARE * self._evicted_since_measured):
-            machine.memory.refresh()
-            self._overhead_bytes = machine.memory.overhead_bytes
-            self._evicted_since_measured = 0
 
     def _touch(self, call: Call) -> None:
         if not call.session.no_touch:

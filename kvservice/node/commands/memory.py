@@ -15,8 +15,7 @@ from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.debug_reads import POSITION
 from kvservice.errors import RequestError
-from kvservice.keyspace.database import EMPTY_SLOT, Database
-from kvservice.keyspace.slots import slot_of
+from kvservice.keyspace.database import Database
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.node.info_fields import section_fields
 from kvservice.node.info_sample import Reading, human_size, ratio
@@ -78,16 +77,13 @@ def key_bytes(database: Database, key: bytes) -> int | None:
     value = database.peek(key, database.clock.expired_ms)
     if value is None:
         return None
-    slot = slot_of(key)
-    values = database.values[slot]
-    share = sys.getsizeof(values) // len(values)
-    return key_cost(key) + cost_of(value) + share + (EXPIRY_BYTES if key in database.expiry_times(slot) else 0)
+    return key_cost(key) + cost_of(value) + (0 if database.stored_expiry(key) is None else EXPIRY_BYTES)
 
 
 def _database_overhead(database: Database) -> Reply:
     return {
-        b"overhead.hashtable.main": sum(sys.getsizeof(keys) for keys in database.values if keys is not EMPTY_SLOT),
-        b"overhead.hashtable.expires": sum(sys.getsizeof(expiries) for expiries in database.expires if expiries),
+        b"overhead.hashtable.main": database.table.branch_bytes,
+        b"overhead.hashtable.expires": 0,
         b"overhead.hashtable.slot-to-keys": 0,
     }
 

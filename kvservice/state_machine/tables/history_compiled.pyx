@@ -11,7 +11,7 @@ from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.object cimport PyObject
 from cpython.ref cimport Py_DECREF, Py_INCREF
 from libc.string cimport memcmp
-from kvservice.keyspace.slots cimport slot_at
+from kvservice.keyspace.key_table cimport KeyTable
 
 cdef extern from *:
     void prefetch "__builtin_prefetch"(const void *place) noexcept nogil
@@ -49,7 +49,7 @@ cdef inline object _kept(object value):
 
 
 cdef object _kept_at(object db, bytes key):
-    return _kept((<dict>(<list>db.values)[slot_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))]).get(key))
+    return _kept((<KeyTable?>db.table).get(key))
 
 
 cdef inline Py_ssize_t _put(Recorded *change, int field, object value) noexcept:

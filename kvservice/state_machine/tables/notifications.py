@@ -176,11 +176,11 @@ class Notifications:
         messages = [(OF_KEY % (db, key), name)] if self._by_key else []
         return [*messages, (OF_EVENT % (db, name), key)] if self._by_event else messages
 
-    def remove_expired(self, db: Database, slot: int, key: bytes) -> None:
+    def remove_expired(self, db: Database, key: bytes) -> None:
         """Remove an expired key and emit the ``expired`` event."""
-        expiry_ms = db.expiry_times(slot)[key]
+        expiry_ms = db.table.time_of(key)
         self.changing(db, key)
-        db.remove(slot, key)
+        db.remove(key)
         if db.watches is not None:
             db.watches.expired_removed(db.index, key)
         self._expired_keys += 1
