@@ -138,7 +138,7 @@ def parcels_lose_the_first_string_of_a_slot() -> None:
         strings = [key for key, value in values.items() if value is not None]
         load_part(db, slot, values, expiries, others)
         for key in strings[:1]:
-            db.remove(slot, key)
+            db.remove(key)
 
     snapshot._load_part = load_all_but_one
 

@@ -8,11 +8,10 @@ import time
 import pytest
 
 from kvservice.commands.base.sliced_reads import LONG_FROM
-from kvservice.keyspace.expiry_times import NEVER_MS
 from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import content_of
-from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
+from kvservice.keyspace.values import EXPIRY_BYTES, INT64_MAX, cost_of, key_cost
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.long_reply import LongReply
@@ -22,6 +21,7 @@ from kvservice.structures import COLLECTIONS
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle
 from tests.harness.sizes import sized
+from tests.harness.stored import stored_items, stored_keys, stored_times
 from tests.kvservice.commands.comparison import alike
 
 ODD = b"0 -1 007 +5 1.5 -0 1e3 nan inf x NX 9223372036854775807 -9223372036854775808 9007199254740993".split()
@@ -104,9 +104,9 @@ class Listener:
     def created(self, _db, key):
         self.note(b"created", key)
 
-    def remove_expired(self, db, slot, key):
+    def remove_expired(self, db, key):
         self.note(b"expired", key)
-        db.remove(slot, key)
+        db.remove(key)
 
 
 def some_command(rng: random.Random, names: int, times: tuple[int, ...] = (1, 90, 10**4, 10**7)) -> list[bytes]:
@@ -127,10 +127,10 @@ def some_command(rng: random.Random, names: int, times: tuple[int, ...] = (1, 90
 
 def state_of(world: InProcess, key: bytes) -> tuple[object, ...]:
     db, slot = world.databases[0], slot_of(key)
-    value = db.values[slot].get(key)
+    value = db.stored(key)
     content = None if value is None else (type(value), content_of(value), getattr(value, "cost", None))
     accounts = db.changes, db.key_count, db.expiry_count, db.bytes_used, world.context.hits, world.context.misses
-    return content, db.stored_expiry(slot, key), accounts, set(db.values[slot]), world.context.effect
+    return content, db.stored_expiry(key), accounts, stored_keys(db, slot), world.context.effect
 
 
 def live_state_of(world: InProcess, key: bytes) -> str:
@@ -143,8 +143,8 @@ def live_state_of(world: InProcess, key: bytes) -> str:
 def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
     """Return the expiry times that active expiry would find."""
     db = world.databases[0]
-    due = sorted((db.expiry_times(slot_of(key))[key], key) for key in db.expiry.passed(NEVER_MS, 10**6))
-    assert len(due) == sum(time_ms < NEVER_MS for times in db.expires if times for time_ms in times.values())
+    due = sorted((db.table.time_of(key), key) for key in db.table.due(INT64_MAX - 1, 10**6))
+    assert len(due) == sum(time_ms < INT64_MAX for time_ms in stored_times(db).values())
     return due
 
 
@@ -160,8 +160,8 @@ def is_comparable(args: list[bytes]) -> bool:
 
 def check_accounts(world: InProcess) -> None:
     db = world.databases[0]
-    items = [item for values in db.values for item in values.items()]
-    expiry_count = sum(len(times) for times in db.expires if times)
+    items = stored_items(db)
+    expiry_count = len(stored_times(db))
     size = sum(key_cost(key) + cost_of(value) for key, value in items) + EXPIRY_BYTES * expiry_count
     assert (db.key_count, db.expiry_count, db.bytes_used) == (len(items), expiry_count, size)
 
@@ -237,7 +237,7 @@ def test_any_key_is_stored_in_its_hash_slot() -> None:
     world, rng = InProcess(), random.Random(0)
     for key in [rng.randbytes(number % 40) for number in range(1000)]:
         world.run(b"INCR", key)
-        assert key in world.databases[0].values[slot_of(key)]
+        assert key in stored_keys(world.databases[0], slot_of(key))
 
 
 def test_sadd_of_existing_member_converts_listpack_when_entry_limit_is_zero() -> None:
@@ -256,6 +256,6 @@ def test_active_expiry_finds_keys_whose_ttls_were_extended_and_shortened() -> No
         expected[key] = world.clock.now_ms + 1000 * seconds
     db = world.databases[0]
     first_ms = min(expected.values())
-    assert set(db.expiry.passed(first_ms, 10**6)) == {key for key in expected if expected[key] == first_ms}
+    assert set(db.table.due(first_ms, 10**6)) == {key for key in expected if expected[key] == first_ms}
     assert deadlines_of(world) == sorted((time_ms, key) for key, time_ms in expected.items())
     check_accounts(world)

@@ -64,7 +64,7 @@ def check_reply_depends_only_on_keys(spec) -> None:
         ]
         apply(machine, now_ms, later)
         expected = encode_resp3(machine.execute(0, spec, [call]))
-        others = [[b"DEL", key] for slot in filter(None, db.values) for key in slot if key not in keys]
+        others = [[b"DEL", key] for key in sorted(db.table) if key not in keys]
         machine.begin_read(now_ms + LATER_MS)
         assert encode_resp3(machine.execute(0, spec, [call])) == expected, f"{call} shows the time"
         watches = [[b"REDAN.WATCH", b"n/1/2", key] for key in keys]

@@ -10,8 +10,6 @@ import pytest
 
 from kvservice.dispatch.expiry.key_upkeep import EXPIRE_KEYS, EXPIRE_SLICE_NS, KeyUpkeep
 from kvservice.gateway.listener import Listener
-from kvservice.keyspace.memory import ROUNDS_UNSEEN
-from kvservice.keyspace.slots import SLOT_RANGES
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.process.housekeeping import REST_SECONDS, SETTLED_TICKS, TICK_SECONDS, Housekeeping
 from kvservice.protocol.encoding import encode_commands
@@ -73,7 +71,6 @@ class Ticker:
             self.node, cast(Listener, self.listener), LoopLag(), cast(asyncio.AbstractEventLoop, self.loop)
         )
         self.node.upkeep.now_ns = count(step=1000).__next__
-        self.node.duties.by_name["key_memory"] = self.housekeeping.measure_memory
         self.housekeeping.start()
 
     def tick(self, pass_ms: int = 100) -> None:
@@ -350,18 +347,6 @@ def test_housekeeping_keeps_normal_interval_while_node_has_work(ticker: Ticker, 
     else:
         ticker.node.duties.by_name.update(added=ticker.housekeeping.wake)
     assert rest(ticker) == TICK_SECONDS
-
-
-def test_idle_node_keeps_updating_memory_usage_until_every_slot_is_measured(ticker: Ticker) -> None:
-    measured: list[int] = []
-    ticker.node.machine.memory.refresh_range = lambda: measured.append(1)  # type: ignore[method-assign]
-    for _ in range(SETTLED_TICKS):
-        ticker.tick()
-    assert len(measured) == SETTLED_TICKS
-    for _ in range(20):
-        ticker.loop.now_s += REST_SECONDS - TICK_SECONDS
-        ticker.tick(1000)
-    assert len(measured) == SLOT_RANGES * ROUNDS_UNSEEN
 
 
 def test_active_expiry_shrinks_its_batches_when_keys_are_slow_to_remove(

@@ -13,6 +13,7 @@ from kvservice.commands.internal.shard_moves import AGAIN, EARLY, FORGET, GIVE, 
 from kvservice.commands.internal.shard_plans import COPY, GOAL, PREPARE, REGISTER
 from kvservice.errors import OutcomeUnknownError, PlanRefused
 from kvservice.keyspace.expiry import expire_slice
+from kvservice.keyspace.key_table import PLACES
 from kvservice.keyspace.pausing import PIECE, Sliced
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.value_types import type_of
@@ -28,6 +29,7 @@ from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.shards import ShardTable, pack_slots
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
+from tests.harness.stored import stored_items
 from tests.kvservice.fake_node import START_MS, FakeNode, texts
 from tests.kvservice.state_machine.shard_entries import encoded, part
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
@@ -72,12 +74,10 @@ class Shard(FakeNode):
     def content(self):
         stamp_ms = self.machine.clock.stamp_ms
         return {
-            (db.index, key): (type(value), type_of(value).frozen(value), db.expiry_times(slot).get(key))
+            (db.index, key): (type(value), type_of(value).frozen(value), expiry_ms)
             for db in self.machine.databases
-            if db.key_count
-            for slot, values in enumerate(db.values)
-            for key, value in values.items()
-            if db.expiry_times(slot).get(key, stamp_ms + 1) > stamp_ms
+            for key, value in stored_items(db)
+            if (expiry_ms := db.stored_expiry(key)) is None or expiry_ms > stamp_ms
         }
 
 
@@ -190,7 +190,7 @@ def test_slot_move_preserves_every_data_type_ttl_and_database_in_both_directions
             follower.replay(entry.payload)
             follower.end_entry()
         assert follower.is_equal(shard.machine)
-        assert follower.has_same_slot(shard.machine, SLOT)
+        assert follower.has_same_keys(shard.machine, 0, PLACES)
 
 
 def test_data_sent_for_moved_slot_does_not_depend_on_key_order_or_expired_keys():
@@ -250,7 +250,7 @@ def test_large_slot_is_exported_and_imported_incrementally(monkeypatch):
     assert pauses_in(target, part(source.table.outbox, 0)) >= 8000 // PIECE
     assert (source.content(), target.content()) == ({}, before)
     check_accounting(target.machine)
-    assert len(target.machine.databases[0].large_slots) == 1
+    target.machine.databases[0].table.check_invariants()
 
 
 def test_slot_move_is_rejected_if_it_contradicts_slot_map_or_another_move_is_running():

@@ -13,7 +13,6 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.lazy_free import free_slice
 from kvservice.keyspace.pausing import Sliced
-from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.node.commands.registry import TABLE
@@ -24,7 +23,7 @@ from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.registry import TABLE_FORMATS
 from tests.harness.sizes import sized
-from tests.harness.stored import stored_items
+from tests.harness.stored import stored_items, stored_times
 from tests.kvservice.commands.strategies import EVERY_COMMAND, whole_pool_of
 from tests.kvservice.state_machine.log_entries import LOGGED, Entries, words
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed, keys_of
@@ -40,11 +39,11 @@ def new_machine():
 
 
 def exact_state(machine):
-    """Return all state that a draft must not change, including expired keys and the identity of values."""
+    """Return all state that a draft must not change, including expired keys and the identity of objects."""
     databases = [
         {
             "keys": {
-                key: (id(value), type_of(value).frozen(value), db.expiry_times(slot_of(key)).get(key))
+                key: (id(db.table.object_at(key)), type_of(value).frozen(value), db.stored_expiry(key))
                 for key, value in stored_items(db)
             },
             "counters": (db.key_count, db.expiry_count, db.bytes_used, db.changes, db.flushed_keys),
@@ -67,12 +66,12 @@ def check_accounting(machine):
     for db in machine.databases:
         items = stored_items(db)
         assert db.key_count == len(items)
-        assert db.expiry_count == sum(key in db.expiry_times(slot_of(key)) for key, _value in items)
+        assert db.expiry_count == db.table.expiry_count == len(stored_times(db))
         stored_bytes = sum(key_cost(key) + cost_of(value) for key, value in items)
         assert db.bytes_used == stored_bytes + EXPIRY_BYTES * db.expiry_count
 
 
-def check_expiry_index(machine):
+def check_active_expiry(machine):
     """Let all keys expire: active expiry must find each of them, and no other."""
     for db in machine.databases:
         lasting = db.key_count - db.expiry_count
@@ -155,7 +154,7 @@ def run_seed(seed):
         theirs = apply_entry(follower, stamp_ms, entry.payload, lambda e=entry: follower.machine.replay(e.payload))
         assert ours[:-1] == theirs[:-1], commands
         check_accounting(machine)
-    check_expiry_index(machine)
+    check_active_expiry(machine)
     return covered
 
 
@@ -204,7 +203,7 @@ def test_every_write_command_in_script_can_be_rolled_back_and_reapplied_exactly(
         for args in sized(tried[:1], calls[:2] + tried[:2]):
             undo_and_redo(leader, follower, args, before_it=[words("SELECT 1")])
     assert successes
-    check_expiry_index(leader.machine)
+    check_active_expiry(leader.machine)
 
 
 def test_partly_executed_write_in_script_is_invisible_until_it_is_finished_and_committed():

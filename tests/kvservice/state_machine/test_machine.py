@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 from kvservice.keyspace.access import AccessTable
+from kvservice.keyspace.key_table import PLACES
 from kvservice.keyspace.lazy_free import free_slice
-from kvservice.keyspace.slots import slot_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine.machine import Machine
@@ -78,10 +78,10 @@ def test_reloading_data_keeps_key_idle_times_and_does_not_disturb_running_snapsh
     idle_ms = access.idle_ms(b"a", START_MS + 90_000)
     walk = ours.begin_walk()
     assert ours.is_equal(mirror)
-    assert ours.has_same_slot(mirror, slot_of(b"a"))
-    theirs = mirror.databases[0].values
+    assert ours.has_same_keys(mirror, 0, PLACES)
+    theirs = mirror.databases[0].table
     ours.adopt(mirror)
-    assert ours.databases[0].values is theirs
+    assert ours.databases[0].table is theirs
     assert ours.databases[0].access is access
     assert access.idle_ms(b"a", START_MS + 90_000) == idle_ms < 90_000
     assert ours.databases[0].expiry_count == 1
@@ -100,12 +100,10 @@ def test_comparing_two_copies_of_data_detects_different_values_ttls_encodings_an
     ours = machine_with("SET a 1", "SET b text")
     assert not ours.is_equal(machine_with("SET a 1", "SET b other"))
     assert not ours.is_equal(machine_with("SET a 1"))
-    assert not ours.has_same_slot(machine_with("SET a 1 PX 100000", "SET b text"), slot_of(b"a"))
-    assert not ours.has_same_slot(machine_with("SET a 1", "SET b te", "APPEND b xt"), slot_of(b"b")), (
-        "raw is not embstr"
-    )
-    assert ours.has_same_slot(machine_with("SET b text", "SET a 1"), slot_of(b"a"))
-    assert not ours.has_same_slot(machine_with("SET a 1", "SET b text", "MOVE b 1"), slot_of(b"b"))
+    assert not ours.has_same_keys(machine_with("SET a 1 PX 100000", "SET b text"), 0, PLACES)
+    assert not ours.has_same_keys(machine_with("SET a 1", "SET b te", "APPEND b xt"), 0, PLACES), "raw is not embstr"
+    assert ours.has_same_keys(machine_with("SET b text", "SET a 1"), 0, PLACES)
+    assert not ours.has_same_keys(machine_with("SET a 1", "SET b text", "MOVE b 1"), 0, PLACES)
 
 
 def test_select_in_log_entry_applies_to_all_following_commands() -> None:

@@ -60,8 +60,6 @@ def test_sorted_key_index_keeps_original_object_when_equal_key_is_added_again() 
     ours.add(old)
     ours.add(new)
     assert ours.blocks[0][0] is old
-    ours.exchange(new)
-    assert ours.blocks[0][0] is new
 
 
 def test_sorted_key_index_fills_its_blocks_completely_when_keys_are_added_in_order() -> None:

@@ -14,7 +14,6 @@ from kvservice.structures.untracked import untracked
 from tests.harness.inprocess import InProcess
 
 KEYS = 6000
-"""More than ``LARGE_SLOT_KEYS``."""
 
 
 def keys_that_the_collector_visits(root: object) -> int:
@@ -56,9 +55,8 @@ def test_garbage_collector_visits_few_keys_of_database_or_snapshot(ours: InProce
     # The sorted index lists the last key of each of its blocks.
     assert keys_that_the_collector_visits(db) < KEYS // 50
     walk, loaded = SnapshotWalk(ours.databases), InProcess()
-    for slot in db.filled_slots():
-        for key in db.values[slot]:
-            walk.save_before(slot, key)
+    for key in db.table:
+        walk.save_before(db.table.slot_of(key), key)
     assert keys_that_the_collector_visits(walk) < KEYS // 50
     loader = SnapshotLoader(loaded.databases, RequestIdTable(), StateTables())
     while (chunk := walk.next_slice(500)) is not None:

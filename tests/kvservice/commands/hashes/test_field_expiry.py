@@ -20,6 +20,7 @@ from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.structures import ExpiringHash, Hash
 from tests.harness.inprocess import START_MS, InProcess
+from tests.harness.stored import stored_items
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 from tests.kvservice.state_machine.test_draft import check_accounting
 
@@ -158,16 +159,12 @@ def write(machine, line, stamp_ms=START_MS):
     return apply(machine, stamp_ms, encode_commands([encoded(line.split())]), lambda: ask(machine, *line.split()))
 
 
-def stored(db):
-    return [item for slot in filter(None, db.values if db.key_count else ()) for item in slot.items()]
-
-
 def state_of(machine):
     """Check each node's derived indexes and counters, and return the state that all nodes must agree on."""
     check_accounting(machine)
     for db in machine.databases:
         earliest = {}
-        for key, value in stored(db):
+        for key, value in stored_items(db):
             assert len(value)
             if type(value) is ExpiringHash:
                 deadlines = [deadline_ms for _field, _value, deadline_ms in value.items() if deadline_ms]
@@ -175,7 +172,7 @@ def state_of(machine):
                 earliest |= {key: min(deadlines)} if deadlines else {}
         assert dict(db.expiring_hashes.items()) == earliest
     return machine.digests.value, [
-        {key: (type(value), content_of(value), type_of(value).frozen(value)) for key, value in stored(db)}
+        {key: (type(value), content_of(value), type_of(value).frozen(value)) for key, value in stored_items(db)}
         for db in machine.databases
     ]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pickle
 from random import Random
 
 import pytest
@@ -16,7 +15,7 @@ from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.protocol.reply import ErrorReply, Reply
 from tests.harness.inprocess import InProcess
 from tests.harness.sizes import examples
-from tests.harness.stored import stored_items
+from tests.harness.stored import stored_items, stored_times
 from tests.kvservice.commands.newer import compare_and_set_calls
 from tests.kvservice.commands.newer_calls import NEWER
 from tests.kvservice.commands.strategies import ARGUMENTS, BITS, STRINGS, conversations
@@ -42,16 +41,14 @@ REFUSALS = {
 QUICK = settings(max_examples=examples(100), suppress_health_check=list(HealthCheck))
 
 
-def image(ours: InProcess) -> bytes:
-    """Return all that is stored, as bytes that can be compared later."""
+def image(ours: InProcess) -> str:
+    """Return all that is stored, as text that can be compared later."""
     databases = ours.databases[:2]
     values = [
-        {key: (type(value).__name__, type_of(value).frozen(value)) for key, value in stored_items(db)}
+        sorted((key, type(value).__name__, type_of(value).frozen(value)) for key, value in stored_items(db))
         for db in databases
     ]
-    return pickle.dumps(
-        (values, [(repr([*filter(None, db.expires)]), db.key_count, db.bytes_used) for db in databases])
-    )
+    return repr((values, [(sorted(stored_times(db).items()), db.key_count, db.bytes_used) for db in databases]))
 
 
 def test_every_string_and_bit_command_has_a_test_case() -> None:
@@ -129,7 +126,7 @@ def test_conditional_write_keeps_memory_accounting_exact_and_changes_nothing_on_
 def recounted(db: Database) -> int:
     """Return what the bytes_used of a database should be."""
     keys_and_values = sum(key_cost(key) + cost_of(value) for key, value in stored_items(db))
-    return keys_and_values + EXPIRY_BYTES * sum(len(expires) for expires in db.expires if expires)
+    return keys_and_values + EXPIRY_BYTES * len(stored_times(db))
 
 
 @pytest.mark.slow

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.slots import slot_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.protocol.table import Args
@@ -188,8 +187,8 @@ def test_removing_key_while_long_write_is_half_applied_raises_assertion_error() 
     with pytest.raises(AssertionError, match="while an entry is paused"):
         expire_slice(machine.databases, START_MS + 20, 100)
     with pytest.raises(AssertionError, match="while an entry is paused"):
-        db.remove(slot_of(b"l"), b"l")
+        db.remove(b"l")
     assert db.key_count == 2
     machine.set_paused(False)
-    db.remove(slot_of(b"l"), b"l")
+    db.remove(b"l")
     assert db.key_count == 1

@@ -17,6 +17,7 @@ from kvservice.state_machine.machine import Machine
 from replication.core.log import RaftLog
 from replication.core.messages import COMMANDS, CONFIGURATION, NOOP, Entry
 from replication.feature_level import NEWEST_LEVEL
+from tests.harness.stored import stored_items
 from tests.kvservice.state_machine.log_entries import LOGGED, EntriesOfLevel4, words
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, Observed
 from tests.simulation.planted_in_shards import rewritten
@@ -58,9 +59,7 @@ class Follower:
         return {
             (db.index, key, repr((type_of(value).frozen(value), type_of(value).encoding(value), db.expiry_of(key))))
             for db in self.machine.databases
-            if db.key_count
-            for slot in filter(None, db.values)
-            for key, value in slot.items()
+            for key, value in stored_items(db)
             if db.get(key) is not None
         }
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.scripts import commands as called
 from kvservice.errors import RequestError
-from kvservice.keyspace import database
+from kvservice.keyspace import key_table
 from kvservice.keyspace.slots import NO_SLOT, slot_of
 from kvservice.keyspace.value_types import content_of
 from kvservice.node.acl.checks import denial
@@ -34,7 +34,7 @@ from tests.kvservice.state_machine.log_entries import words
 from tests.kvservice.state_machine.test_draft import (
     apply_entry,
     check_accounting,
-    check_expiry_index,
+    check_active_expiry,
     chunks,
     exact_state,
     new_machine,
@@ -123,8 +123,7 @@ class Node:
     def state(self):
         counts = {spec.name: (each.calls, each.rejected, each.failed) for spec, each in self.stats.public_commands()}
         databases = [
-            (db.key_count, db.expiry_count, db.bytes_used, db.changes, len(db.dropped), sorted(db.large_slots))
-            for db in self.machine.databases
+            (db.key_count, db.expiry_count, db.bytes_used, db.changes, len(db.dropped)) for db in self.machine.databases
         ]
         return counts, databases, self.machine.context.hits, self.machine.context.misses
 
@@ -132,12 +131,12 @@ class Node:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_redis_call_from_lua_has_same_effect_with_and_without_shortcut_and_in_replay(seed, monkeypatch):
-    """Seed 1 has indexes of large slots, 2 the sorted index, 3 keyspace events, 4 restrictions, and 5 a snapshot."""
+    """Seed 1 has a deep tree of keys, 2 the sorted index, 3 keyspace events, 4 restrictions, and 5 a snapshot."""
+    if seed == 1:
+        monkeypatch.setattr(key_table, "BUCKET_KEYS_MAX", 2)
+        monkeypatch.setattr(key_table, "CHILDREN_MAX", 4)
     rng, nodes = Random(seed), [Node(has_shortcut=True), Node(has_shortcut=False)]
     names = rng.sample(EVERY_COMMAND, 40)
-    if seed == 1:
-        monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 1)
-        monkeypatch.setattr(database, "LARGE_SLOT_KEYS", 2)
     for node in nodes:
         events = b"AKEm" if seed == 3 else b""
         for each in (node.observed, node.follower):
@@ -163,7 +162,7 @@ def test_redis_call_from_lua_has_same_effect_with_and_without_shortcut_and_in_re
     assert all(nodes[0].stats.of(TABLE.find(name)).calls for name in (b"HSET", b"LPUSH", b"SADD", b"ZADD", b"XADD"))
     for node in nodes:
         check_accounting(node.machine)
-        check_expiry_index(node.machine)
+        check_active_expiry(node.machine)
 
 
 def script_of(*lines):

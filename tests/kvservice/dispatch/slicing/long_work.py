@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from functools import cache
 
-from kvservice.keyspace.slots import SLOTS
+from kvservice.keyspace import key_table
 from kvservice.keyspace.value_types import type_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.state_machine.context import LONG_ELEMENTS
@@ -171,9 +171,7 @@ def assert_a_follower_agrees(node: FakeNode) -> None:
         follower.end_entry()
     assert follower.is_equal(node.machine)
     pairs = list(zip(follower.databases[:2], node.machine.databases[:2], strict=True))
-    assert all(follower.has_same_slot(node.machine, slot) for slot in range(SLOTS) if any(
-        db.values[slot] for pair in pairs for db in pair
-    ))  # fmt: skip
+    assert follower.has_same_keys(node.machine, 0, key_table.PLACES)
     assert [(one.key_count, one.changes) for one, _ in pairs] == [
         (other.key_count, other.changes) for _, other in pairs
     ]

@@ -3,11 +3,15 @@ from __future__ import annotations
 import os
 import re
 import time
+from types import SimpleNamespace
+from typing import cast
 from unittest.mock import Mock
 
 import pytest
 
 from kvservice.errors import RequestError, WrongType
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.key_table import BUCKET_KEYS_MAX
 from kvservice.keyspace.lazy_free import free_slice
 from kvservice.node.info_fields import FIGURES
 from kvservice.node.info_sample import TTL_SAMPLES, average_ttl_ms, human_size
@@ -316,17 +320,17 @@ def test_info_average_ttl_is_computed_from_bounded_sample() -> None:
         key = b"key:%d" % number
         database.set(key, b"v")
         database.set_expiry(key, 1000)
-    touched = 0
+    listed: list[bytes] = []
 
-    class Counting(dict[bytes, int]):
-        def values(self):  # type: ignore[no-untyped-def]
-            nonlocal touched
-            touched += len(self)
-            return super().values()
+    def keys_around(rank: int, expiring: bool) -> list[bytes]:
+        keys = database.table.keys_around(rank, expiring)
+        listed.extend(keys)
+        return keys
 
-    database.expires = [Counting(deadlines) if deadlines else None for deadlines in database.expires]
-    assert average_ttl_ms(database, 400) == 600
-    assert TTL_SAMPLES <= touched < TTL_SAMPLES + 100
+    table = SimpleNamespace(keys_around=keys_around, time_of=database.table.time_of)
+    counting = cast(Database, SimpleNamespace(table=table, expiry_count=database.expiry_count))
+    assert average_ttl_ms(counting, 400) == 600
+    assert TTL_SAMPLES <= len(set(listed)) == len(listed) < TTL_SAMPLES + BUCKET_KEYS_MAX
 
 
 def test_info_reports_per_command_calls_errors_and_latency() -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
-from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables import leases
@@ -175,7 +174,7 @@ def test_snapshot_has_lease_expiry_times_as_of_its_start(owner: Owner) -> None:
     loader = fresh.loader()
     while (chunk := walk.next_slice(1_000)) is not None:
         loader.load(chunk)
-    assert (fresh.databases[0].expires[slot_of(b"k")] or {})[b"k"] == deadline_ms
+    assert fresh.databases[0].table.time_of(b"k") == deadline_ms
     assert [*fresh.tables.of(leases.LeaseTable).behind(0)] == [leases.Lease(owner.number, TTL_MS, deadline_ms or 0)]
 
 
