@@ -107,6 +107,8 @@ cdef class CommandBatch:
         front._begin_fast_path(0, wall_clock_ms)
         try:
             while self._next < self.callers and not (rest and self.writes):
+                if self._next % PREFETCHED_COMMANDS == 0:
+                    prefetch_for_callers(front, self._transports, self._next, self._commands.content, self._ends)
                 caller = self._transports[self._next]
                 end = self._ends[self._next]
                 self._next += 1

@@ -25,6 +25,7 @@ cdef class FastPath:
     cdef int begin(self, object db, long long wall_clock_ms) except -1
     cdef int finish(self) except -1
     cdef int run(self, const Command* commands, int count, Buffer* out, int protocol) except -1
+    cdef int prefetch(self, object db, const Command* commands, int count) except -1
     cdef int _run(self, const Command* commands, int count, Buffer* out, int protocol) except -1
     cdef bint is_here(self, const Command* command) except -1
     cdef int _slot_of(self, const Command* command) except -2

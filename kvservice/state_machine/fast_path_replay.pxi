@@ -178,7 +178,7 @@ cdef class Replayer:
         reply = self._calls.call(&known.spec, args)
         if reply is NotImplemented:
             raise AssertionError(f"{args[0]!r} asks for a log entry while one is applied")
-        if self._calls._answers:
+        if self._calls._answers and reply is not None:
             # The reply may be large, so it is not kept until the end of the entry.
             self._add_to_digest()
             if isinstance(reply, list) and self._machine.replies.expects_long:

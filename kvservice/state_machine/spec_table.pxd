@@ -179,13 +179,16 @@ cdef class SpecTable:
     cdef public long long until_ns  # from then on, ``answer`` leaves commands that may be slow to Python
     cdef public object on_overdue  # is called for each of those
     cdef long long _transaction_ns  # when the running transaction began; 0 outside one
-    cdef long long _started_ns  # when the next command of ``answer`` begins
+    cdef long long _started_ns  # when the next command of ``answer`` begins, unless ``_has_untimed``
+    cdef long long _tick_ns  # the kernel's last tick at that time
+    cdef bint _has_untimed  # whether quick commands have run since then
     cdef list _kept
     cdef uint64_t _sum
     cdef list _answers
 
     cdef bytearray usable_slots(self)
     cdef object call(self, const Spec* spec, list args)
+    cdef long long _restart_timer(self) noexcept
     cdef int begin_answers(self, object db) except -1
     cdef bint answer(self, const Command* command, Buffer* out, int protocol) except -1
     cdef bint is_overdue(self) noexcept

@@ -152,6 +152,7 @@ class PubSub:
         self._shards = machine.tables.of(ShardTable)
         self._shards.on_change.append(self._leave_moved_channels)
         machine.context.publish = self.publish
+        machine.notifications.subscribed = self._subscribers
 
     # -- subscribing --------------------------------------------------------------------------------------------------
 

@@ -15,8 +15,9 @@ Leaves to the caller: proposing the removal of expired keys (dispatch/expiry/exp
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Sized
+from operator import is_
+from typing import TYPE_CHECKING, Final, cast
 
 from kvservice.keyspace.events import BY_EVENT, BY_KEY, EXPIRED, MISSED, NEW, WHOLE, classes_of
 from kvservice.state_machine.tables.history import History
@@ -112,8 +113,8 @@ class NotificationTable:
 register(NotificationTable, TableFormat("who listens to keys", 8, level=2))
 
 
-def _ignore(_db: Database, _key: bytes) -> None:
-    """Stand in for a handler that no consumer needs."""
+_IGNORE: Final = cast("Callable[[Database, bytes], None]", is_)
+"""Stands in for a handler that no consumer needs. Any built-in function of two arguments costs less than ours would."""
 
 
 class Notifications:
@@ -123,12 +124,10 @@ class Notifications:
         self._context = context
         self.table = context.tables.of(NotificationTable)
         self.history = History(context)
-        self.changing: Callable[[Database, bytes], None] = _ignore
+        self.changing: Callable[[Database, bytes], None] = _IGNORE
         """Handles a key that is about to change, or has changed in place."""
-        self.created: Callable[[Database, bytes], None] = _ignore
+        self.created: Callable[[Database, bytes], None] = _IGNORE
         """Handles a new key."""
-        self.happened: Callable[[Database, bytes, bytes, bytes], None] = self._happened
-        """Handles an event of a class (keyspace/events)."""
         self._published: frozenset[bytes] = frozenset()
         """Classes of events that are published."""
         self._by_key = self._by_event = False
@@ -136,6 +135,8 @@ class Notifications:
         self._expired_keys = 0
         self.on_miss: Callable[[int, bytes], None] = unconnected()
         """Called with the database and key when a command of this node's clients misses a key."""
+        self.subscribed: Sized | None = None
+        """The names to which this node's clients subscribe, if they are known. Without any, nothing is published."""
 
     def follow(self) -> None:
         """Apply the switches of the table."""
@@ -143,29 +144,31 @@ class Notifications:
         self._by_key, self._by_event = BY_KEY in letters, BY_EVENT in letters
         self._published = classes_of(letters) if self._by_key or self._by_event else frozenset()
         self.history.keep(self._context.index, is_on=self.table.watched_ms > 0)
-        # Every write calls these three, so each is bound directly to its current consumer.
-        self.changing = self.history.capture if self.history.is_on else _ignore
-        self.created = self._created if NEW in self._published else _ignore
-        self.happened = self.history.add if self.history.is_on and not self._published else self._happened
+        # Every write calls these two, so each is bound directly to its current consumer.
+        self.changing = self.history.capture if self.history.is_on else _IGNORE
+        self.created = self._created if NEW in self._published else _IGNORE
         context = self._context
         context.on_event = self.notify if self.table.is_needed else None
         context.on_miss = self._missed if MISSED in self._published else None
 
-    def notify(self, kind: bytes, name: bytes, key: bytes) -> None:
-        """Handle an event in the current database; this is ``Context.on_event``."""
-        self.happened(self._context.db, kind, name, key)
-
-    def _happened(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
+    def notify(self, kind: bytes, name: bytes, key: bytes, db: Database | None = None) -> None:
+        """Handle an event of a class (keyspace/events), by default in the current database. Hot path."""
         if self.history.is_on:
-            self.history.add(db, kind, name, key)
+            self.history.add(self._context.db if db is None else db, kind, name, key)
         if kind in self._published:
-            self._publish(db.index, name, key)
+            self._publish((self._context.db if db is None else db).index, name, key)
+
+    def happened(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
+        """Handle an event in a database."""
+        self.notify(kind, name, key, db)
 
     def _created(self, db: Database, key: bytes) -> None:
         self._publish(db.index, b"new", key)
 
     def _publish(self, db: int, name: bytes, key: bytes) -> None:
         """Publish what ``messages`` returns. Hot path."""
+        if self.subscribed is not None and not self.subscribed:
+            return
         if self._by_key:
             self._context.publish(CHANNEL, OF_KEY % (db, key), name)
         if self._by_event:

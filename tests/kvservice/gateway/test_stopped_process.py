@@ -12,7 +12,7 @@ from tests.harness.waiting import until
 from tests.kvservice.gateway.paired_nodes import SteppedNode
 
 TTL_MS = 1000
-# The front runs these in C, by their functions, as a transaction, and not at all.
+# The front runs these by their functions, as a transaction, and not at all.
 READS = ("GET k", "MGET k k", "PTTL k", "HGET h f", "MULTI; GET k; HGET h f; EXEC", "KEYS k")
 
 
@@ -41,10 +41,11 @@ def read_during_stop(stepped, read, **changes):
 
     second.connection.fast_path_protocol = stop
     first.socket.sendall(encoded("GET k"))
-    second.socket.sendall(encoded("PING"))
+    # So much input that the front routes it before it reads from the next client.
+    second.socket.sendall(encoded("PING") * 1000)
     reader.send_bytes(encoded(read)[:1])
     stepped.turn()
-    assert (first.taken(), second.taken()) == (b"$3\r\nold\r\n", b"+PONG\r\n")
+    assert (first.taken(), second.taken()) == (b"$3\r\nold\r\n", b"+PONG\r\n" * 1000)
     return reader
 
 
@@ -79,3 +80,13 @@ def test_read_waits_for_majority_if_command_of_another_client_in_same_poll_ended
     reader.send_bytes(encoded("GET k"))
     stepped.turn()
     assert (first.taken(), reader.taken()) == (b"$3\r\nold\r\n", b"")
+
+
+def test_input_that_was_received_does_not_run_if_command_of_another_client_in_same_poll_closed_its_client(stepped):
+    killer, victim, other = (stepped.connect() for _ in range(3))
+    killer.connection.data_received = lambda _text: victim.connection.close(after_replies=False)
+    killer.socket.sendall(encoded("CLIENT KILL ID 1"))
+    victim.socket.sendall(encoded("SET k new"))
+    other.send_bytes(encoded("GET k"))
+    stepped.settle()
+    assert other.taken() == stepped.ask(other, "GET k") == b"$3\r\nold\r\n"

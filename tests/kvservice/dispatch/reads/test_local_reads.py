@@ -163,7 +163,8 @@ def test_read_waits_for_round_if_lease_ended_while_process_was_stopped_within_po
 
         second.connection.fast_path_protocol = stop
         first.socket.sendall(resp("GET b"))
-        second.socket.sendall(resp("PING"))
+        # So much input that the front routes it before it reads from the next client.
+        second.socket.sendall(resp("PING") * 1000)
         reader.send_bytes(resp(read)[:1])
         stepped.turn()
         assert (first.taken(), reader.taken()) == (b"$1\r\n2\r\n", b"")
