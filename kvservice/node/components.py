@@ -22,7 +22,7 @@ class MemoryPort(Protocol):
 
     @property
     def used_bytes(self) -> int:
-        """Memory of keys, values, expiry times and the slots' dicts: what ``maxmemory`` limits."""
+        """Memory of keys, values, expiry times and their tables: what ``maxmemory`` limits."""
 
 
 class MachinePort(Protocol):

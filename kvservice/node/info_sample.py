@@ -123,7 +123,7 @@ class Reading:
 
     @_Once
     def dataset_bytes(self) -> int:
-        """Memory of keys, values and expiry times, without the dicts that hold them."""
+        """Memory of keys, values and expiry times, without the tables' trees and the indexes."""
         return min(self.used_bytes, sum([database.bytes_used for database in self.databases]))
 
     @_Once

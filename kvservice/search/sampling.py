@@ -3,7 +3,7 @@
 A build tells its own size only after some steps, and writes could take its room until then. The sample is spread evenly
 over the keys and not over the slots, so hash tags do not skew it.
 
-Guarantees: no key or index is changed. The work is bounded, except for skipping to the sampled keys of a large slot.
+Guarantees: no key or index is changed. The work is bounded.
 """
 
 from __future__ import annotations

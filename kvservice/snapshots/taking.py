@@ -11,7 +11,7 @@ A command like ZUNIONSTORE takes a few bytes of log and may run for seconds, so 
 time of a restart. An *early* snapshot is taken when the writes since the last one have run for too long. It is kept
 beside the regular ones and does not postpone the next, so backups and restores reach as far back as the settings say.
 
-Guarantees: a snapshot holds the state at one index, although commands continue (state_machine/snapshot saves a slot
+Guarantees: a snapshot holds the state at one index, although commands continue (state_machine/snapshot saves a key
 before it changes). The log is purged only up to the older of the two regular snapshots, so one damaged snapshot loses
 no data. A node that is short of space (cluster/disk_space) keeps only the newest, after it has verified it.
 Leaves to the caller: loading (snapshots/replay).

@@ -318,7 +318,7 @@ class Machine:
     def adopt(self, copy: Machine) -> None:
         """Replace our keys by those of a machine with the same state (DEBUG RELOAD); ours are freed lazily.
 
-        The LRU and LFU data stays. A walk in progress continues on the old dicts, which no longer change.
+        The LRU and LFU data stays. A walk in progress continues on the old tables, which no longer change.
         """
         for ours, theirs in zip(self.databases, copy.databases, strict=True):
             access, ours.access = ours.access, None

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
 from kvservice.commands.base.sliced_reads import PIECE
+from kvservice.keyspace import pausing
 
 RUN: Final = 1000
 """Items in one run: sorting them takes half a millisecond."""
@@ -42,3 +43,8 @@ class Merger:
         """Free about ``blocks`` items, and return whether any are left."""
         del self._runs[-(blocks // RUN + 1) :]
         return bool(self._runs)
+
+
+def sorted_with_pauses(items: list[Any]) -> Iterator[Any]:
+    """Yield items in order, and pause in between (keyspace/pausing)."""
+    return chain.from_iterable(pausing.paced(Merger().in_order(map(list, pausing.pieces(items)), None, False)))

@@ -16,7 +16,7 @@ Leaves to the caller: sending the pieces of a key in order, each once.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -26,7 +26,7 @@ from kvservice.commands.base.collections import closed, dropped, opened
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import adding
 from kvservice.commands.base.nested import Variants, transaction_fields
-from kvservice.commands.base.sliced_sort import Merger
+from kvservice.commands.base.sliced_sort import sorted_with_pauses
 from kvservice.commands.generic.dump import BAD_FORMAT
 from kvservice.commands.internal import transactions
 from kvservice.commands.internal.held_deadlines import (
@@ -318,17 +318,13 @@ def release(ctx: Context, args: Args) -> Reply:
     return end
 
 
-def _sorted(items: list[Any]) -> Iterator[Any]:
-    """Sort with pauses. All nodes must change the keys in the same order, whatever the order of their tables."""
-    return chain.from_iterable(paced(Merger().in_order(map(list, pieces(items)), None, False)))
-
-
 def _release_keys(ctx: Context, slot: int, budget: int) -> int:
     """Release up to ``budget`` expiry times of keys in a slot; return how many were held."""
     db = ctx.db
     times = ((key, db.table.time_of(key)) for keys in paced(db.batches(slot)) for key in keys)
     found = [(key, due) for key, due in times if 0 <= due - HOLD_MS < HELD_SPAN_MS]
-    for key, held_ms in islice(_sorted(found), budget):
+    # All nodes must change the keys in the same order, whatever the order of their tables.
+    for key, held_ms in islice(sorted_with_pauses(found), budget):
         if ctx.clock.is_due(held_ms - HOLD_MS):
             dropped(ctx, key)
         else:
@@ -340,7 +336,7 @@ def _release_fields(ctx: Context, slot: int, budget: int) -> int:
     """Release up to ``budget`` deadlines of fields in a slot; return how many, or more than that if some are left."""
     db, count = ctx.db, 0
     stored = chain.from_iterable(paced(db.batches(slot)))
-    for key in _sorted([key for key in stored if type(db.table.object_at(key)) is ExpiringHash]):
+    for key in sorted_with_pauses([key for key in stored if type(db.table.object_at(key)) is ExpiringHash]):
         # A key that has expired is still stored on some nodes.
         value = db.get(key)
         if isinstance(value, ExpiringHash) and (ranks := held_ranks(value)):

@@ -167,7 +167,7 @@ def stats(call: ServerCall, _args: Args) -> Reply:
 def usage(call: ServerCall, args: Args) -> Reply | Pending:
     """Returns the bytes that a key and its value use.
 
-    The figure includes the key's share of its slot's dict.
+    The figure includes the key's share of the table.
     """
     for at in range(3, len(args), 2):
         if args[at].upper() != b"SAMPLES" or at + 1 == len(args):
