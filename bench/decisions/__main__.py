@@ -9,7 +9,6 @@ SUITE: Final = Suite(
     "bench.decisions",
     {
         "shards": "--quick",
-        "ttl_index": "--keys 20000",
         "recovery": "--quick",
         "runtimes": "--quick",
         "protocols": "--quick",

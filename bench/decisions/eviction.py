@@ -27,7 +27,6 @@ from typing import Any
 from bench.lib.report import write
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.eviction import Evictor
-from kvservice.keyspace.memory import MemoryMeter
 
 STEP_MS = 5
 """Time between two reads: slow enough that a step of the table holds a dozen of them."""
@@ -112,10 +111,9 @@ def redan(reads: list[int], room: int, policy: str, samples: int) -> Figures:
                 choosing += process_time() - before
         evictor.touch(0, (key,), now_ms)
     spent = process_time() - started
-    meter = MemoryMeter(databases)
     figures = {"hit_ratio": hits / len(reads), "us_per_read": spent / len(reads) * 1e6}
     figures["us_per_victim"] = choosing / max(1, len(reads) - hits - room) * 1e6
-    figures["bytes_per_key"] = (meter.overhead_bytes if db.access is not None else 0) / db.key_count
+    figures["bytes_per_key"] = (db.access.bytes_used if db.access is not None else 0) / db.key_count
     return figures
 
 

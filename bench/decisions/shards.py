@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import gc
 import random
-import sys
 from collections.abc import Callable
 from threading import Barrier, Lock, Thread
 from time import perf_counter, thread_time_ns
@@ -15,26 +14,26 @@ from typing import Final
 
 from bench.lib.experiment import Table, apart, run
 from bench.lib.resp_client import key_of, value_of
-from kvservice.keyspace.slots import SLOTS, SLOTS_PER_RANGE, slot_of
+from kvservice.keyspace.key_table import KeyTable
+from kvservice.keyspace.slots import slot_of
 
 Dicts = list[dict[bytes, bytes]]
 PROBES: Final = 200_000
-LAYOUTS: Final = {"one dict": 1, "16 dicts": 16, "16,384 dicts": SLOTS}
+LAYOUTS: Final = ("one dict", "the table")
 
 
-def place_of(dicts: int) -> Callable[[bytes], int]:
-    """Return the function from a key to its dict."""
-    if dicts == 1:
-        return lambda _key: 0
-    if dicts == SLOTS:
-        return slot_of
-    return lambda key: slot_of(key) // SLOTS_PER_RANGE
+def empty(layout: str) -> tuple[Callable[[bytes, bytes], None], Callable[[bytes], object]]:
+    """Return the functions that store and find a key in a new keyspace."""
+    if layout == "one dict":
+        values: dict[bytes, bytes] = {}
+        return values.__setitem__, values.get
+    table = KeyTable()
+    return table.put, table.get
 
 
 def layout_row(name: str, keys: int) -> list[str | float]:
-    """Measure one layout in this process: ns of a new key, ns of a read, longest insert in ms, bytes of dicts a key."""
-    dicts: Dicts = [{} for _ in range(LAYOUTS[name])]
-    place = place_of(len(dicts))
+    """Measure one layout in this process: ns of a new key, ns of a read, longest insert in ms."""
+    put, get = empty(name)
     names = [key_of(number) for number in range(keys)]
     value = value_of(1)
     random.Random(1).shuffle(names)
@@ -42,26 +41,24 @@ def layout_row(name: str, keys: int) -> list[str | float]:
     gc.disable()
     begun = perf_counter()
     for key in names:
-        dicts[place(key)][key] = value
+        put(key, value)
     insert_ns = (perf_counter() - begun) / keys * 1e9
-    probes = random.Random(2).choices(names, k=PROBES)
+    # New objects, as a client's keys are: a dict finds one that it stores itself without hashing or comparing.
+    probes = [key_of(number) for number in random.Random(2).choices(range(keys), k=PROBES)]
     begun = perf_counter()
     for key in probes:
-        dicts[place(key)].get(key)
+        get(key)
     get_ns = (perf_counter() - begun) / PROBES * 1e9
-    dict_bytes = sum(map(sys.getsizeof, dicts)) / keys
-    return [name, insert_ns, get_ns, longest_insert_ns(dicts, names, place) / 1e6, dict_bytes]
+    return [name, insert_ns, get_ns, longest_insert_ns(empty(name)[0], names) / 1e6]
 
 
-def longest_insert_ns(dicts: Dicts, names: list[bytes], place: Callable[[bytes], int]) -> int:
-    """Fill the dicts anew; return the longest single insert in processor time, which other processes do not stretch."""
-    for each in dicts:
-        each.clear()
+def longest_insert_ns(put: Callable[[bytes, bytes], None], names: list[bytes]) -> int:
+    """Return the longest single insert in processor time, which other processes do not stretch."""
     longest = 0
     value = value_of(2)
     for key in names:
         started = thread_time_ns()
-        dicts[place(key)][key] = value
+        put(key, value)
         longest = max(longest, thread_time_ns() - started)
     return longest
 
@@ -69,7 +66,6 @@ def longest_insert_ns(dicts: Dicts, names: list[bytes], place: Callable[[bytes],
 def threads_rate(threads: int, locks: int, operations: int) -> float:
     """Return reads and writes a second of threads on 16 dicts; ``locks`` is 0, 1 for all, or 16."""
     dicts: Dicts = [{} for _ in range(16)]
-    place = place_of(16)
     guards = [Lock() for _ in range(locks)]
     names = [key_of(number) for number in range(10_000)]
     value = value_of(1)
@@ -82,14 +78,14 @@ def threads_rate(threads: int, locks: int, operations: int) -> float:
         begun = perf_counter()
         if guards:
             for key in chosen:
-                number = place(key)
+                number = slot_of(key) % 16
                 with guards[number % locks]:
                     shard = dicts[number]
                     shard[key] = value
                     shard.get(key)
         else:
             for key in chosen:
-                shard = dicts[place(key)]
+                shard = dicts[slot_of(key) % 16]
                 shard[key] = value
                 shard.get(key)
         spans.append((begun, perf_counter()))
@@ -115,7 +111,7 @@ def processes_rate(operations: int) -> float:
 def measure(quick: bool) -> list[Table]:
     """Measure layouts and threads."""
     keys, operations = (20_000, 20_000) if quick else (1_000_000, 400_000)
-    head = ["Layout", "new key, ns", "read, ns", "longest insert, ms", "bytes of dicts/key"]
+    head = ["Layout", "new key, ns", "read, ns", "longest insert, ms"]
     rows = [apart(layout_row, name, keys) for name in LAYOUTS]
     sharing: list[list[str | float]] = [
         ["one thread, no lock", threads_rate(1, 0, operations)],
