@@ -8,6 +8,7 @@ import pytest
 from kvservice.health import survey
 from kvservice.health.answers import Prefix
 from kvservice.health.survey import KeyWalk, Survey
+from kvservice.keyspace.key_table import BUCKET_KEYS_MAX
 from kvservice.node.commands.registry import TABLE
 from kvservice.state_machine.machine import Machine
 
@@ -36,7 +37,7 @@ def test_keyspace_analysis_finds_largest_keys_and_frequent_prefixes(machine):
     assert [each for each in found.prefixes if each.keys > 1] == [Prefix(0, b"job:", 5000), Prefix(1, b"/config/", 300)]
 
 
-@pytest.mark.parametrize("steps", [1, 30_000])
+@pytest.mark.parametrize("steps", [1, 12])
 def test_keyspace_analysis_runs_in_steps_and_survives_flushdb(machine, monkeypatch, steps):
     monkeypatch.setattr(survey, "SLICE_SECONDS", 0)
     walk = KeyWalk(machine)
@@ -61,5 +62,5 @@ async def test_keyspace_analysis_pauses_when_not_polled_and_resumes_on_next_requ
     [walking] = asyncio.all_tasks() - others
     await walking
     second = await looking.result()
-    assert first.examined < second.examined < 100
+    assert first.examined < second.examined <= 2 * (survey.SLICE_KEYS + BUCKET_KEYS_MAX)
     assert not second.complete

@@ -275,6 +275,7 @@ def test_snapshot_of_large_hash_is_unaffected_by_concurrent_field_expiry():
         free_slice(machine.databases, 10_000)
     assert chunks > 4
     assert state_of(copy)[1] == expected
+    write(machine, "REDAN.HEXPIRED 3000 h", START_MS + 5)
     assert type(machine.databases[0].get(b"h")) is Hash, "without deadlines, it takes the compiled paths again"
     assert ask(machine, "HLEN", "h") == 1000
 

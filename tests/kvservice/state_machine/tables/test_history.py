@@ -33,7 +33,7 @@ def test_key_change_history_drops_oldest_changes_when_full() -> None:
 def test_key_change_history_frees_values_of_dropped_changes() -> None:
     hearing, kept = watched()
     kept.bytes_max = 10 * CHANGE_BYTES
-    text = b"only here %d" % CHANGE_BYTES
+    text = b"only here %300d" % CHANGE_BYTES  # The table would copy a short one.
     hearing.run([b"SET", b"key", text])
     hearing.run([b"DEL", b"key"])
     references = sys.getrefcount(text)
