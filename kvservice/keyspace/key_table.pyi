@@ -92,7 +92,7 @@ class KeyTable:
         """Return the keys in the bucket of ``key_at``: all, or those with an expiry time."""
 
     def load(self, values: dict[bytes, Value], times: list[int | None] | None) -> None:
-        """Insert new keys of one slot, as ``entries_in`` returns them. Raise ValueError at a key that is stored."""
+        """Insert new keys of one slot, as ``entries_in`` returns them. Raise ValueError if one is stored already."""
 
     def free(self, keys: int) -> list[Value]:
         """Remove about so many keys, in whole buckets; return those of their values that ``object_at`` would."""
@@ -111,6 +111,9 @@ class KeyTable:
 
     def estimate_due(self, now_ms: int) -> int:
         """Return how many keys have expired by ``now_ms``. If many buckets have some, it is taken from a sample."""
+
+    def depth(self) -> int:
+        """Return how many branches lie above the deepest bucket: 3 while no slot has more than one."""
 
     def check_invariants(self) -> None:
         """Raise AssertionError if the table is inconsistent. It reads every key."""

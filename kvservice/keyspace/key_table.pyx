@@ -7,7 +7,7 @@ SCAN and the digest an order that all nodes share. The third spreads keys that a
 The included files have the records, the buckets and the tree.
 
 Guarantees: a lookup or change touches one bucket and the nodes above it, however large a slot is. Memory is freed as
-keys are removed. After MemoryError, the keys are unchanged.
+keys are removed. A method that raises, as with MemoryError, leaves the keys unchanged, but ``free`` may stop halfway.
 Leaves to the caller: depending neither on the order of keys nor on the bounds of buckets, which differ between nodes;
 nor on the identity of a short string or an integer, which is made anew for each lookup.
 """
@@ -17,9 +17,10 @@ from bisect import bisect_right
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.long cimport PyLong_AsLongLongAndOverflow
+from cpython.mem cimport PyMem_RawFree, PyMem_RawMalloc, PyMem_RawRealloc
 from cpython.ref cimport Py_XDECREF, Py_XINCREF
 from libc.stdint cimport INT64_MAX, INT64_MIN, UINT32_MAX, int8_t
-from libc.stdlib cimport free, malloc, qsort, realloc
+from libc.stdlib cimport qsort
 from libc.string cimport memcmp, memcpy, memmove, memset
 
 from kvservice.keyspace.slots cimport crc32_at, slot_at
@@ -447,6 +448,7 @@ cdef class KeyTable:
 
     def load(self, dict values not None, list times):
         cdef Py_ssize_t at = 0, size = 0
+        cdef int64_t expiry_ms
         cdef Stored stored
         cdef bytes key
         cdef bint fits = 1 < len(values) <= self._bucket_keys_max
@@ -459,15 +461,23 @@ cdef class KeyTable:
                 size += 8 if times is not None and times[at] is not None else 0
                 at += 1
         at = 0
-        for key, value in values.items():
-            expiry_ms = NO_TIME if times is None or times[at] is None else times[at]
-            if seek(self, key) != NULL:
-                raise ValueError("a key occurs twice")
-            store(self, value, expiry_ms)
-            # Most slots are loaded as a whole, so their bucket gets its final size at once.
-            if not at and fits and self._path.nodes[self._path.depth].keys == 1:
-                make_room(self, len(values) - 1, size - size_of(self._record))
-            at += 1
+        try:
+            for key, value in values.items():
+                expiry_ms = NONE_MS if times is None or times[at] is None else times[at]
+                if seek(self, key) != NULL:
+                    raise ValueError("a key occurs twice")
+                store(self, value, expiry_ms)
+                at += 1
+                # Most slots are loaded as a whole, so their bucket gets its final size at once.
+                if at == 1 and fits and self._path.nodes[self._path.depth].keys == 1:
+                    make_room(self, len(values) - 1, size - size_of(self._record))
+        except BaseException:
+            for key in values:
+                if not at:
+                    break
+                self.remove(key)
+                at -= 1
+            raise
 
     def free(self, Py_ssize_t keys):
         cdef list objects = []
@@ -549,7 +559,18 @@ cdef class KeyTable:
         count_due_below(&self.root, now_ms, &found)
         return found.due * found.expiring // found.read if found.read else 0
 
+    def depth(self):
+        return depth_below(&self.root)
+
     def check_invariants(self):
+        cdef uint32_t* cell = self._cell
+        cdef uint8_t* record = self._record
+        cdef Path path = self._path
+        if self._key is not None:
+            locate(self)
+            assert cell == self._cell and record == self._record, "the last lookup is outdated"
+            assert path.depth == self._path.depth, "the path of the last lookup is outdated"
+            assert not memcmp(path.nodes, self._path.nodes, (path.depth + 1) * sizeof(Node*)), "a node has moved"
         assert check_below(self, &self.root, 0, Span(0, END)) == self.branch_bytes, "branch_bytes is wrong"
 
 

@@ -96,7 +96,7 @@ cdef bint allocate(Node* bucket, uint32_t keys, uint32_t size) noexcept:
     cdef uint32_t cells = keys + keys // 2 + 1
     # The C library adds 8 bytes, and rounds up to a multiple of 16.
     cdef uint32_t total = ((4 * cells + size + size // 8 + 8 + 15) & ~15u) - 8
-    bucket.data = <uint8_t*>malloc(total)
+    bucket.data = <uint8_t*>PyMem_RawMalloc(total)
     if bucket.data == NULL:
         return False
     memset(bucket.data, 0, 4 * cells)
@@ -134,7 +134,7 @@ cdef bint rebuild(Node* bucket, uint32_t more_keys, uint32_t more_bytes) noexcep
                 cell = cell & 0xFFFF0000u | (offset + 1)
             add_cell(&new, cell)
     new.keys, new.expiring, new.earliest_ms = bucket.keys, bucket.expiring, bucket.earliest_ms
-    free(bucket.data)
+    PyMem_RawFree(bucket.data)
     bucket[0] = new
     return True
 
@@ -182,12 +182,12 @@ cdef bint split_bucket(Node* bucket, Node* upper, uint64_t slot) noexcept:
     if not allocate(&lower, half, lower_bytes):
         return False
     if not allocate(upper, count - half, bucket.used - bucket.dead - lower_bytes):
-        free(lower.data)
+        PyMem_RawFree(lower.data)
         return False
     upper.first = ordered[half]
     for at in range(count):
         adopt(&lower if places[at] < upper.first else upper, records[at])
-    free(bucket.data)
+    PyMem_RawFree(bucket.data)
     bucket[0] = lower
     return True
 

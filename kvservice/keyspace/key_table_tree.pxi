@@ -190,7 +190,7 @@ cdef void sum_children(Node* branch) noexcept:
 
 cdef bint reserve_children(KeyTable table, Node* branch, uint32_t count) noexcept:
     """Give a branch room for exactly so many children; False if there is no memory."""
-    cdef void* moved = realloc(branch.data, count * sizeof(Node))
+    cdef void* moved = PyMem_RawRealloc(branch.data, count * sizeof(Node))
     if moved == NULL:
         return False
     table.branch_bytes += (<Py_ssize_t>count - branch.room) * <Py_ssize_t>sizeof(Node)
@@ -205,7 +205,7 @@ cdef void discard(KeyTable table, Node* node) noexcept:
         for number in range(node.used):
             discard(table, children_of(node) + number)
         table.branch_bytes -= node.room * sizeof(Node)
-    free(node.data)
+    PyMem_RawFree(node.data)
     make_empty(node)
 
 
@@ -322,6 +322,15 @@ cdef void release_all_below(const Node* node) noexcept:
             release_all_below(children_of(node) + number)
     elif node.keys:
         release_objects(node)
+
+
+cdef int depth_below(const Node* node) noexcept:
+    cdef uint32_t number
+    cdef int depth = 0
+    if is_branch(node):
+        for number in range(node.used):
+            depth = max(depth, 1 + depth_below(children_of(node) + number))
+    return depth
 
 
 cdef Py_ssize_t check_below(KeyTable table, const Node* node, int depth, Span span) except -1:
