@@ -52,7 +52,11 @@ class Front:
     ) -> None:
         """Set what the front needs for blocking commands. It lists the clients that it keeps blocked in ``blocked``."""
     def set_admission(
-        self, passes_check: Callable[..., bool], reserve_growth: Callable[..., bool], together: frozenset[bytes]
+        self,
+        is_short_read: Callable[..., bool],
+        growth_check: Callable[[int], object],
+        reserve_growth: Callable[..., bool],
+        together: frozenset[bytes],
     ) -> None:
         """Set those methods of ``Shortcuts``, and the names of the commands that keep their input undivided."""
     def set_scripts(self, shared_calls: object, specs: list[CommandSpec], group_bytes_max: int) -> None:

@@ -42,13 +42,19 @@ cdef inline Py_ssize_t collected_bytes(Front front) noexcept:
 
 
 cdef bint passes_check(Transport transport, const Command* command, Py_ssize_t size) except -1:
-    """Ask ``Shortcuts.passes_check``. The client's input up to the end of the command has ``size`` bytes."""
+    """Ask ``Shortcuts`` about a command that needs a check. The client's input up to its end has ``size`` bytes."""
     cdef Front front = transport._front
     cdef const Specs* specs = front._bounds.specs
     cdef Command inner
     if command.kind != TRANSACTION:
         spec = <object>specs.specs[command.spec].command
-        return front._passes_check(transport._db, spec, arguments_of(command, specs), collected_bytes(front) + size)
+        args = arguments_of(command, specs)
+        if not command.is_write:
+            return front._is_short_read(transport._db, spec, args)
+        if front._passes_growth_check is None:
+            front._passes_growth_check = front._growth_check(transport._db)
+        passes = front._passes_growth_check
+        return passes is not None and passes(spec, args, collected_bytes(front) + size)
     inner.end = command.text
     for _ in range(command.text_size):
         cut_again(inner.end, command.end, specs, &inner)

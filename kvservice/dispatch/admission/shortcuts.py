@@ -10,14 +10,13 @@ Leaves to the caller: the order of a session's commands.
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Sized
+from collections.abc import Callable, Sequence, Sized
 from dataclasses import replace
 from itertools import chain
 from operator import itemgetter
 from typing import Final, cast
 from weakref import WeakKeyDictionary
 
-from kvservice.commands.base.growth import Extending
 from kvservice.commands.internal.request_ids import COMMAND_AT, GROWING, ONCE
 from kvservice.commands.internal.txn import TXN, commands_in
 from kvservice.dispatch.admission.entry_sizes import CARRIED_BYTES_MAX
@@ -25,7 +24,7 @@ from kvservice.dispatch.admission.plain_commands import is_allowed_at, is_plain,
 from kvservice.dispatch.admission.replica_redirects import is_for_master
 from kvservice.dispatch.batch import COMMAND_BYTES
 from kvservice.dispatch.clients.pauses import Pauses
-from kvservice.dispatch.limits.growth import StoredSizes, estimate_growth
+from kvservice.dispatch.limits.growth import GrowthCheck, StoredSizes, estimate_growth
 from kvservice.dispatch.limits.reserved_memory import ReservedMemory, bytes_of
 from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.router import Router
@@ -47,8 +46,6 @@ SHORT_BYTES_MAX: Final = 256 * 1024
 SHORT_ELEMENTS_MAX: Final = 4000
 """A write that adds no more bytes, and combines no more bytes and elements, takes a millisecond or two. It gains
 nothing from running ahead of its entry (dispatch/slicing/speculator)."""
-UNRECORDED_BYTES_MAX: Final = 1024
-"""A key of this size may be renamed without a record. The estimates of later writes err by no more than that."""
 FEW_COMMANDS: Final = 4
 _WRAPPED_NAME: Final = itemgetter(COMMAND_AT)
 
@@ -303,32 +300,18 @@ class Shortcuts:
             for spec, prefixes in zip(specs, allowed, strict=True)
         ]
 
-    def passes_check(self, db: int, spec: CommandSpec, args: Args, unsent_bytes: int) -> bool:
-        """Return whether a command that ``needs_check`` is short, and adds no more than its own size. Hot path.
+    def growth_check(self, db: int) -> Callable[[CommandSpec, Args, int], bool] | None:
+        """Return ``GrowthCheck.passes`` for the writes that ``needs_check``; None if only the leader can tell.
 
-        ``unsent_bytes``: the size of the writes that the front has collected, up to the end of this command.
+        It is valid until memory is reserved or a command runs. Hot path.
         """
-        if not spec.is_write:
-            return self._is_short_read(db, spec, args)
-        if self._router.is_forwarding or spec.makes_collection:
-            return False
-        reserved, sizes_after = self._reserved_memory, spec.sizes_after
-        try:
-            if type(sizes_after) is Extending:
-                length = sizes_after.length_min(args)
-                return length <= reserved.sizes_in(db)(args[1]) and length <= reserved.string_bytes_max
-            if spec.moves_data:
-                return reserved.sizes_in(db)(args[1]) <= UNRECORDED_BYTES_MAX
-            if sizes_after is not None or spec.check_growth is None:
-                return False
-            # A value's size is never less than its length.
-            spec.check_growth(args, reserved.sizes_in(db), reserved.string_bytes_max - unsent_bytes)
-        except Exception:
-            # The general path meets the same error, and answers or reports it.
-            return False
-        return True
+        if self._router.is_forwarding:
+            return None
+        reserved = self._reserved_memory
+        return GrowthCheck(reserved.sizes_in(db), reserved.string_bytes_max).passes
 
-    def _is_short_read(self, db: int, spec: CommandSpec, args: Args) -> bool:
+    def is_short_read(self, db: int, spec: CommandSpec, args: Args) -> bool:
+        """Return whether a read that ``needs_check`` is short."""
         machine = self._machine
         context = machine.select(db)
         hits, misses = context.hits, context.misses
@@ -342,7 +325,7 @@ class Shortcuts:
     def reserve_growth(
         self, db: int, commands: list[tuple[CommandSpec, Args]], unsent_bytes: int, follows_move: bool
     ) -> bool:
-        """Reserve what a write or a transaction adds, although it fails ``passes_check``; False if it may be long.
+        """Reserve what a write or a transaction adds, although it fails ``growth_check``; False if it may be long.
 
         The reservation lasts until ``take_batch``. ``follows_move``: an unapplied write of the same client moves data.
         """
@@ -362,7 +345,7 @@ class Shortcuts:
                     bytes_max = reserved.string_bytes_max - unsent_bytes - growth.added_bytes
                     spec.check_growth(args, reserved.sizes_in(db), bytes_max)
         except Exception:
-            # As in ``passes_check``.
+            # The general path meets the same error, and answers or reports it.
             return False
         if growth.added_bytes and reserved.refusal(growth) is not None:
             return False

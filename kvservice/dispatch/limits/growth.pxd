@@ -20,6 +20,11 @@ cdef class PredictedSizes(StoredSizes):
     cpdef resize(self, sizes)
 
 
+@cython.final
+cdef class GrowthCheck:
+    cdef object _sizes, _string_bytes_max
+
+
 cdef _stored_bytes(db, key)
 
 @cython.locals(is_uncertain=bint, mixes_databases=bint)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from kvservice.commands.base.growth import Extending
 from kvservice.commands.generic.keys import names_database
 from kvservice.dispatch.batch import COMMAND_BYTES
 from kvservice.dispatch.limits.write_limits import Growth, Place
@@ -22,6 +23,8 @@ from kvservice.protocol.table import Args, CommandSpec
 from kvservice.structures import Set
 
 STRING_GROUPS: Final = ("string", "bitmap")
+UNRECORDED_BYTES_MAX: Final = 1024
+"""A key of this size may be renamed without a record. The estimates of later writes err by no more than that."""
 MEMBER_BYTES: Final = 24
 """What an integer takes in a large set. In a small one it may take only two bytes."""
 
@@ -120,6 +123,37 @@ class PredictedSizes(StoredSizes):
             return 0
         self._added_bytes += more
         return more
+
+
+class GrowthCheck:
+    """Tells which writes need no estimate of their growth, with the keys and limits as they are now."""
+
+    def __init__(self, sizes: StoredSizes, string_bytes_max: int) -> None:
+        self._sizes = sizes
+        self._string_bytes_max = string_bytes_max
+
+    def passes(self, spec: CommandSpec, args: Args, unsent_bytes: int) -> bool:
+        """Return whether a write is short, and adds no more than its own size. Hot path.
+
+        ``unsent_bytes``: the size of the writes that the front has collected, up to the end of this one.
+        """
+        if spec.makes_collection:
+            return False
+        sizes_after = spec.sizes_after
+        try:
+            if type(sizes_after) is Extending:
+                length = sizes_after.length_min(args)
+                return length <= self._sizes(args[1]) and length <= self._string_bytes_max
+            if spec.moves_data:
+                return self._sizes(args[1]) <= UNRECORDED_BYTES_MAX
+            if sizes_after is not None or spec.check_growth is None:
+                return False
+            # A value's size is never less than its length.
+            spec.check_growth(args, self._sizes, self._string_bytes_max - unsent_bytes)
+        except Exception:
+            # The general path meets the same error, and answers or reports it.
+            return False
+        return True
 
 
 def _stored_bytes(db: Database, key: bytes) -> int:
