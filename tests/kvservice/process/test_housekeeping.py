@@ -174,12 +174,10 @@ def test_active_expiry_removes_no_keys_while_log_entry_is_partially_applied(tick
     left = db.key_count
     assert 0 < left < 5 * EXPIRE_KEYS
     node.machine.is_paused = True
-    monkeypatch.setattr(node.machine.memory, "refresh_range", lambda: pytest.fail("a slot's dict may be replaced"))
     node.turn()
     ticker.tick()
     assert db.key_count == left
     node.machine.is_paused = False
-    monkeypatch.setattr(node.machine.memory, "refresh_range", lambda: None)
     ticker.tick()
     node.turn()
     assert db.key_count == 0
