@@ -61,6 +61,8 @@ class Evictor:
         """Victims that are not deleted yet, with the bytes that each will free."""
         self.leaving_bytes = 0
         """Sum of these bytes."""
+        self.extra_key_bytes = 0
+        """What a key counts beyond its cost (keyspace/memory)."""
         self._next_db = 0
         self._policy = "noeviction"
         self._needs_use = self._is_volatile = False
@@ -144,7 +146,7 @@ class Evictor:
             return []
         if not self._policy.endswith("random"):
             keys = sum([db.key_count for db in databases])
-            average = sum([db.bytes_used for db in databases]) // max(1, keys) + 1
+            average = sum([db.bytes_used for db in databases]) // max(1, keys) + self.extra_key_bytes + 1
             count = min(count_max, bytes_needed // average + 1)
             if count > ONE_BY_ONE_MAX:
                 return self._choose_from_buckets(databases, count)
@@ -243,4 +245,4 @@ class Evictor:
         db = self._databases[db_index]
         expiry_bytes = 0 if db.stored_expiry(key) is None else EXPIRY_BYTES
         row_bytes = 0 if db.indexes is None else db.indexes.cost_of(key)
-        return key_cost(key) + db.table.cost_at(key) + expiry_bytes + row_bytes
+        return key_cost(key) + db.table.cost_at(key) + self.extra_key_bytes + expiry_bytes + row_bytes

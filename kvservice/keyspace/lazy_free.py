@@ -20,7 +20,7 @@ from typing import Final, cast
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.values import FREED_IN_PARTS, Value
 from kvservice.structures import LARGE_BYTES, Collection
-from kvservice.structures.sharing import is_last_shared
+from kvservice.structures.sharing import first_unshared, is_last_shared
 
 BLOCK_BYTES: Final = 512
 """A rough size: the blocks of a list are larger, those of other collections smaller."""
@@ -89,7 +89,7 @@ def reset_freed_count(db: Database) -> None:
 
 def has_pending_frees(db: Database) -> bool:
     """Return whether a database has anything that lazy free can take now."""
-    return bool(db.dropped or (db.retired and not is_last_shared(db.retired)))
+    return bool(db.dropped or (db.retired and first_unshared(db.retired) is not None))
 
 
 def free_slice(databases: Sequence[Database], budget_keys: int, kept: LongValues | None = None) -> bool:
@@ -142,7 +142,9 @@ def _queue_large(db: Database, values: Iterable[Value]) -> None:
 
 
 def _free_flushed(db: Database, budget: int, kept: LongValues | None) -> int:
-    table = db.retired[-1]
+    at = first_unshared(db.retired)
+    assert at is not None, "every table is held"
+    table = db.retired[at]
     before = len(table)
     values = table.free(budget)
     _queue_large(db, values)
@@ -150,5 +152,5 @@ def _free_flushed(db: Database, budget: int, kept: LongValues | None) -> int:
     if kept is not None and db.retired_key_bytes > SHORT_BYTES_MAX:
         kept.add(values)
     if not table:
-        db.retired.pop()
+        del db.retired[at]
     return budget - (before - len(table))

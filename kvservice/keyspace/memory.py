@@ -4,17 +4,44 @@ Each database sums up the costs of its keys, values and expiry times as they cha
 buckets have to spare is part of those costs, as an average. So deleting a key lowers the sum at once, which eviction
 relies on, although its bucket shrinks only later.
 
-Guarantees: ``used_bytes`` costs a few additions per database. It is within 15 % of the growth of the process for keys
-and values of all sizes (tests/kvservice/keyspace/test_memory.py measures it).
-Leaves to the caller: connection buffers and the log, which are not counted.
+Below feature level 8, a member may run 0.6.0, which needs up to four times the memory for a key. Keys then count about
+as much as they do there, so that a new leader admits no more than that member can hold. They never count more, at any
+level, because an upgrade must not cause evictions.
+
+Guarantees: ``used_bytes`` costs a few additions per database. From level 8 on, it is within 15 % of the growth of the
+process for keys and values of all sizes (tests/kvservice/keyspace/test_memory.py measures it). No log entry depends on
+it.
+Leaves to the caller: calling ``refresh`` ten times a second. Connection buffers and the log are not counted.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
+from kvservice.keyspace.access import CELLS_MIN
 from kvservice.keyspace.database import Database
+from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost, object_cost
+from kvservice.structures import List
 from kvservice.structures.sorted_keys import BYTES_PER_KEY as BYTES_IN_ORDER
+from replication.feature_level import LEVEL_8
+
+TREE_BYTES_PER_KEY_MAX: Final = 32
+ACCESS_BYTES_PER_KEY_MAX: Final = 24
+"""The tree and the access table do not shrink with each key, so they count only up to these sizes. Otherwise a limit
+below their size would evict every key. The tree's fixed part is half a megabyte; the table has 16 to 32 bytes a key."""
+
+SAMPLED_KEYS: Final = 256
+"""About half a millisecond of work."""
+REFRESHES_PER_SAMPLE: Final = 10
+
+RELEASED_ENTRY_BYTES: Final = 26
+"""What a key takes in a dict of 0.6.0, if that is full. The average is 37, which is the margin for sampling errors."""
+RELEASED_INTEGER_BYTES: Final = 32
+RELEASED_EXPIRY_BYTES: Final = 24
+SMALL_LIST_BYTES_MAX: Final = 256
+LIST_DIFFERENCE_BYTES: Final = 48
+"""A small list takes so much more in 0.6.0, and a larger one may take so much less."""
 
 
 class MemoryMeter:
@@ -22,21 +49,65 @@ class MemoryMeter:
 
     def __init__(self, databases: Sequence[Database]) -> None:
         self._databases = databases
+        self.extra_key_bytes = 0
+        """What each key counts beyond its cost: for 0.6.0, or for its copy in the sorted index. It is an average."""
+        self._sampled_for: object = None
+        self._refreshes = 0
 
     @property
     def used_bytes(self) -> int:
         """Bytes of all keys."""
-        return sum([db.bytes_used for db in self._databases]) + self.overhead_bytes
+        return self.key_bytes + self.overhead_bytes
+
+    @property
+    def key_bytes(self) -> int:
+        """The part of ``used_bytes`` that changes with each key."""
+        extra_bytes = self.extra_key_bytes
+        return sum([db.bytes_used + extra_bytes * db.key_count for db in self._databases])
 
     @property
     def overhead_bytes(self) -> int:
         """Bytes of the tables' trees, the access tables and the indexes."""
         size = 0
         for db in self._databases:
+            keys = db.key_count
             if db.access is not None:
-                size += db.access.bytes_used
-            if db.key_count:
-                size += db.table.branch_bytes + (0 if db.order is None else BYTES_IN_ORDER * db.key_count)
+                size += min(db.access.bytes_used, 4 * CELLS_MIN + ACCESS_BYTES_PER_KEY_MAX * keys)
+            if keys:
+                size += min(db.table.branch_bytes, TREE_BYTES_PER_KEY_MAX * keys)
+                size += 0 if db.order is None else BYTES_IN_ORDER * keys
                 size += db.expiring_hashes.cost if len(db.expiring_hashes) else 0
                 size += 0 if db.indexes is None else db.indexes.cost
         return size
+
+    def refresh(self, level: int) -> None:
+        """Update ``extra_key_bytes`` for the cluster's feature level: once a second, and after large changes."""
+        is_released = level < LEVEL_8
+        databases = [db for db in self._databases if db.key_count and (is_released or db.order is not None)]
+        keys = sum([db.key_count for db in self._databases]) if databases else 0
+        self._refreshes += 1
+        sampled_for = is_released, len(databases), keys.bit_length(), self._refreshes // REFRESHES_PER_SAMPLE
+        if sampled_for == self._sampled_for:
+            return
+        self._sampled_for, size = sampled_for, 0
+        for db in databases:
+            ranks = range(0, db.key_count, keys // SAMPLED_KEYS + 1)
+            sample = [db.table.key_at(rank) for rank in ranks]
+            extra_bytes = sum([_saved_bytes(db, key) for key in sample])
+            if not is_released:
+                extra_bytes = min(extra_bytes, sum([object_cost(len(key)) for key in sample]))
+            size += extra_bytes * db.key_count // len(sample)
+        self.extra_key_bytes = max(0, size) // max(1, keys)
+
+
+def _saved_bytes(db: Database, key: bytes) -> int:
+    """Return a low estimate of how much more 0.6.0 counts for a stored key."""
+    size = object_cost(len(key)) + RELEASED_ENTRY_BYTES - key_cost(key)
+    value = db.table[key]
+    if type(value) is bytes:
+        size += object_cost(len(value)) - cost_of(value)
+    elif type(value) is int:
+        size += RELEASED_INTEGER_BYTES - cost_of(value)
+    elif type(value) is List:
+        size += LIST_DIFFERENCE_BYTES if value.cost <= SMALL_LIST_BYTES_MAX else -LIST_DIFFERENCE_BYTES
+    return size if db.stored_expiry(key) is None else size + RELEASED_EXPIRY_BYTES - EXPIRY_BYTES

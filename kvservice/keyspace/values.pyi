@@ -23,6 +23,9 @@ INT_TEXT_BYTES_MAX: Final = 20
 EXPIRY_BYTES: Final = 9
 """The cost of an expiry time."""
 
+def object_cost(size: int) -> int:
+    """Return what CPython allocates for a ``bytes`` of a length."""
+
 def key_cost(key: bytes) -> int:
     """Return the memory of a key in the table."""
 

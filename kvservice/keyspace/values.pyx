@@ -4,7 +4,8 @@ A string has no wrapper object. Its Python type is its encoding: ``int`` is Redi
 length, ``bytearray`` is raw: a string that was changed in place (APPEND, SETRANGE, SETBIT), which stays raw. A
 ``PagedString`` stands for a long ``bytearray``, and is counted like one.
 
-Guarantees: the costs follow the table's layout and CPython's allocator, so that their sums agree with the process's growth.
+Guarantees: the costs follow the table's layout and the allocators, so that their sums agree with the process's growth.
+A collection costs what its ``cost`` says, which leaves out the table's reference to it.
 Leaves to the caller: never storing a ``bytes`` that spells a canonical 64-bit integer where Redis would store an int.
 """
 
@@ -35,8 +36,8 @@ cdef Py_ssize_t short_cost(Py_ssize_t size) noexcept:
     return size + size // 8
 
 
-cdef inline Py_ssize_t object_cost(Py_ssize_t size) noexcept:
-    """Return what CPython allocates for a ``bytes``."""
+cpdef Py_ssize_t object_cost(Py_ssize_t size) noexcept:
+    """Return what CPython allocates for a ``bytes`` of a length."""
     return (size + 48) & -16
 
 
@@ -50,7 +51,7 @@ cpdef Py_ssize_t cost_of(value) except? -1:
     cdef Py_ssize_t size
     if type(value) is bytes:
         size = PyBytes_GET_SIZE(value)
-        return short_cost(size) if size <= SHORT_VALUE_BYTES_MAX else object_cost(size)
+        return short_cost(size) if size <= SHORT_VALUE_BYTES_MAX else object_cost(size) + short_cost(sizeof(void*))
     if type(value) is int:
         return INTEGER_BYTES
     if type(value) is bytearray:

@@ -9,16 +9,16 @@ from kvservice.migration.command_reader import Write
 from kvservice.migration.rdb_reader import Keys, Part, Piece
 from redan.migration.v1 import migration_pb2 as pb
 
-REDIS_FACTOR: Final = 1.5
-"""Short keys with expiry times take this many times the memory that they take in Redis. Long values take less."""
-KEY_BYTES: Final = 150
+REDIS_FACTOR: Final = 1.1
+"""Collections take up to about this many times the memory that they take in Redis. Strings take less."""
+KEY_BYTES: Final = 50
 """What a key takes beyond its size in an RDB file."""
 NOT_DATA: Final = (
     "used_memory_startup", "mem_replication_backlog", "mem_clients_slaves", "mem_clients_normal", "mem_aof_buffer",
 )  # fmt: skip
 MIB: Final = 1024 * 1024
-SLOTS_BYTES: Final = 4 * MIB
-"""The tables of the slots, which take at most as much again as the first keys."""
+TREE_BYTES: Final = MIB // 2
+"""The fixed part of the table, which counts at most as much again as the first keys."""
 
 
 def bytes_of_server(fields: dict[str, str]) -> int:
@@ -38,7 +38,7 @@ def bytes_of_part(part: Part | list[Write]) -> int:
 
 def warning_of(needed_bytes: int, states: Sequence[pb.GetImportResponse], *, keeps_keys: bool) -> str | None:
     """Return the warning for data that will not fit into the shards with these states, or None."""
-    needed_bytes += min(needed_bytes, SLOTS_BYTES)
+    needed_bytes += min(needed_bytes, TREE_BYTES)
     room_bytes = sum(max(0, state.maxmemory_bytes - state.used_bytes * keeps_keys) for state in states)
     if needed_bytes <= room_bytes or not all(state.maxmemory_bytes for state in states):
         return None

@@ -32,6 +32,10 @@ EXCESS_SHARE: Final = 8
 """Free pages are returned once the overhead has grown by that many bytes, and by an eighth of the data."""
 ROUND_SECONDS_MIN: Final = 30
 """That happens at most this often, because large writes need the same pages again at once."""
+SHRUNK_BYTES: Final = 4 * 1024 * 1024
+SHRUNK_SHARE: Final = 4
+SHRUNK_SECONDS: Final = 1
+"""They are also returned once the data has been smaller by that many bytes, and by a quarter, for that long."""
 RETRY_SECONDS_MAX: Final = 1024
 """A digest or a long reply may still hold the old values. Until half of the growth is gone, free pages are returned
 again after 1, 2, 4 and up to this many seconds. Fragmented pages never become free.
@@ -54,6 +58,9 @@ class LazyFreeing:
         """Free pages are returned to the system repeatedly, until the overhead has fallen to this."""
         self._retry_seconds = 0
         self._round_at_s = self._retry_at_s = 0.0
+        self._peak_bytes = 0
+        """The largest size of the data since it last counted as shrunk."""
+        self._near_peak_s = 0.0
 
     def begin(self) -> None:
         """Start freeing if anything is waiting, or if the process has pages that its data no longer needs."""
@@ -64,9 +71,15 @@ class LazyFreeing:
         used_bytes, now_s = sum([db.bytes_used for db in self._databases]), monotonic()
         overhead_bytes = resident_bytes() - used_bytes
         self._least_overhead_bytes = min(self._least_overhead_bytes, overhead_bytes)
+        self._peak_bytes = max(self._peak_bytes, used_bytes)
+        if self._peak_bytes - used_bytes < max(SHRUNK_BYTES, self._peak_bytes // SHRUNK_SHARE):
+            self._near_peak_s = now_s
         # A running snapshot keeps the old values, so their pages are free only after it.
         if self._machine.snapshot is not None:
             return False
+        if now_s - self._near_peak_s >= SHRUNK_SECONDS:
+            self._peak_bytes = used_bytes
+            return True
         growth_bytes = overhead_bytes - self._least_overhead_bytes
         if growth_bytes > max(EXCESS_BYTES, used_bytes // EXCESS_SHARE) and now_s >= self._round_at_s:
             self._least_overhead_bytes, self._goal_bytes = overhead_bytes, overhead_bytes - growth_bytes / 2

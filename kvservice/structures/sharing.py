@@ -5,11 +5,11 @@ from sys import getrefcount
 from typing import Final
 
 
-def _references_to_last(items: Sequence[object]) -> int:
-    return getrefcount(items[-1])
+def _references_to(items: Sequence[object], at: int) -> int:
+    return getrefcount(items[at])
 
 
-_UNSHARED: Final = _references_to_last([object()])
+_UNSHARED: Final = _references_to([object()], 0)
 """The count for an item that only its list refers to. It is measured, because it depends on the version of Python."""
 
 
@@ -18,4 +18,9 @@ def is_last_shared(items: Sequence[object]) -> bool:
 
     The caller must not hold the item in a local variable: from Python 3.14 on, not every variable is counted.
     """
-    return _references_to_last(items) > _UNSHARED
+    return _references_to(items, -1) > _UNSHARED
+
+
+def first_unshared(items: Sequence[object]) -> int | None:
+    """Return the position of the first item that only ``items`` refers to, or None."""
+    return next((at for at in range(len(items)) if _references_to(items, at) <= _UNSHARED), None)

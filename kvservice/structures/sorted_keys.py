@@ -20,7 +20,7 @@ BLOCK_KEYS_MAX: Final = 512
 BLOCK_KEYS_MIN: Final = BLOCK_KEYS_MAX // 8
 """A smaller block is merged with a neighbour if together they fill at most half a block."""
 BYTES_PER_KEY: Final = 9
-"""The bytes per key, including the spare capacity of the blocks."""
+"""The bytes per key, with the spare capacity of the blocks but without the key object."""
 
 
 class SortedKeys:

@@ -16,7 +16,7 @@ from kvservice.dispatch.batch import COMMAND_BYTES
 from kvservice.dispatch.limits.write_limits import Growth, Place
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.values import Value, cost_of
+from kvservice.keyspace.values import INT_TEXT_BYTES_MAX, Value, cost_of
 from kvservice.node.memory_budget import HEADROOM_BYTES_MIN, maxmemory_within
 from kvservice.protocol.payload import logged_database
 from kvservice.protocol.table import Args, CommandSpec
@@ -158,6 +158,8 @@ class GrowthCheck:
 
 def _stored_bytes(db: Database, key: bytes) -> int:
     value = db.peek(key, db.clock.expired_ms)
+    if type(value) is int:
+        return INT_TEXT_BYTES_MAX  # Commands copy its digits, which take more than the number.
     return 0 if value is None else cost_of(value)
 
 

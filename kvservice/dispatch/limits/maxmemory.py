@@ -128,7 +128,9 @@ class MemoryLimit:
 
     def refresh(self) -> None:
         """Update the overhead of the tables, the statistics, and whether key accesses are recorded."""
-        self._overhead_bytes = self._machine.memory.overhead_bytes
+        memory = self._machine.memory
+        memory.refresh(self._machine.level)
+        self._overhead_bytes, self._evictor.extra_key_bytes = memory.overhead_bytes, memory.extra_key_bytes
         self._count_time_above()
         self._judge_room()
         self._evictor.drop_unasked(self._now_ms())
@@ -194,7 +196,7 @@ class MemoryLimit:
 
         Return False if a write that needs memory must be refused.
         """
-        used = sum([database.bytes_used for database in self._machine.databases]) + self._overhead_bytes
+        used = self._machine.memory.key_bytes + self._overhead_bytes
         excess = used - self._evictor.leaving_bytes - self._budget.maxmemory
         if self._status.node.is_restoring:
             return True

@@ -17,6 +17,7 @@ from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.keyspace.values import compact
 from kvservice.structures import Collection, Hash, List, Set, SortedSet
+from replication.feature_level import NEWEST_LEVEL
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 DAY_MS = 86_400_000
@@ -63,7 +64,6 @@ def expired_later(db: Database, number: int) -> None:
 def soon(db: Database, number: int) -> None:
     """Deadlines that are near, and all alike."""
     key = b"soon:%012d" % number
-    # A value of one byte would be one object that all keys share.
     db.set(key, b"v%02d" % (number % 100))
     db.set_expiry(key, 1_700_000_000_000 + number % 1000)
 
@@ -77,6 +77,27 @@ def overwritten(db: Database, number: int) -> None:
 def appended(db: Database, number: int) -> None:
     """Strings that are changed in place."""
     db.set(b"log:%012d" % number, bytearray(b"%0100d" % number))
+
+
+def sessions(db: Database, number: int) -> None:
+    """Values that are just too long for the table itself."""
+    db.set_until(b"session:%032d" % number, b"%0400d" % number, 1_700_000_000_000 + number)
+
+
+def long_keys(db: Database, number: int) -> None:
+    """Keys on both sides of the longest that the table itself holds."""
+    db.set(b"%0*d" % (200 + number % 80, number), b"v%02d" % (number % 100))
+
+
+def one_tag(db: Database, number: int) -> None:
+    """All keys in one slot."""
+    db.set(b"{tag}:%012d" % number, b"%064d" % number)
+
+
+def in_order(db: Database, number: int) -> None:
+    """The sorted index has a copy of each key."""
+    db.in_order(1000)
+    small(db, number)
 
 
 def items_of(value_class: type[Collection], first: int, count: int) -> list[Any]:
@@ -116,7 +137,22 @@ def long_texts(db: Database, number: int) -> None:
 
 WORKLOADS: dict[str, Callable[[Database, int], None]] = {
     fill.__name__: fill
-    for fill in (small, tiny, counters, large, with_deadline, expired_later, soon, overwritten, appended, long_texts)
+    for fill in (
+        small,
+        tiny,
+        counters,
+        large,
+        with_deadline,
+        expired_later,
+        soon,
+        overwritten,
+        appended,
+        long_texts,
+        sessions,
+        long_keys,
+        one_tag,
+        in_order,
+    )
 } | {
     f"{fill.__name__}_{value_class.__name__}": partial(fill, value_class)
     for fill in (small_collections, large_collections)
@@ -129,13 +165,12 @@ def main() -> None:
     fill, count = WORKLOADS[sys.argv[1]], int(sys.argv[2])
     databases = [Database(index, Clock()) for index in range(16)]
     meter = MemoryMeter(databases)
-    # The first keys make lists and dicts that every database has; they are counted, so they come after the start.
     gc.collect()
     before = resident_bytes()
     for number in range(count):
         fill(databases[0], number)
     gc.collect()
-    meter.refresh()
+    meter.refresh(NEWEST_LEVEL)
     sys.stdout.write(f"{meter.used_bytes} {resident_bytes() - before}\n")
 
 

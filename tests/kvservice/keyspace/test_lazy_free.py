@@ -9,8 +9,8 @@ from sys import getrefcount
 import pytest
 
 from kvservice.keyspace.database import RETIRED_MAX, Database
-from kvservice.keyspace.lazy_free import REGION_BITS, SLOTS_PER_KEY, LongValues, free_slice
-from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.keyspace.key_table import BUCKET_KEYS_MAX
+from kvservice.keyspace.lazy_free import REGION_BITS, LongValues, free_slice, waiting_keys
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
@@ -63,25 +63,37 @@ def test_each_step_of_lazy_free_releases_about_the_requested_number_of_keys(ours
     for number in range(5_000):
         ours.run(b"SET", b"key:%d" % number, b"1", b"EX", b"%d" % (100 + number))
     ours.say("FLUSHALL")
-    # Two tables hold each key, and many slots count as one more.
-    slices = reap_all(ours.databases, 1_000)
-    assert 2 * 5_000 / 1_000 * 0.8 < slices < (2 * 5_000 + 3 * SLOTS / SLOTS_PER_KEY) / 1_000 + 20
+    assert reap_all(ours.databases, 1_000) == 5
 
 
 def test_lazy_free_releases_slot_with_many_keys_incrementally(ours: InProcess) -> None:
     for number in range(50_000):
         ours.run(b"SET", b"{tag}%d" % number, b"1")
     ours.say("FLUSHALL")
-    slot = slot_of(b"{tag}")
-    values = ours.databases[0].retired[0][0]
-    sizes = []
+    sizes = [waiting_keys(ours.databases)]
     for _ in range(SLICES_MAX):
         more = free_slice(ours.databases, 1_000)
-        if slot < len(values):
-            sizes.append(len(values[slot]))
+        sizes.append(waiting_keys(ours.databases))
         if not more:
             break
-    assert max(before - after for before, after in pairwise(sizes)) <= 1_000
+    assert max(before - after for before, after in pairwise(sizes)) < 1_000 + BUCKET_KEYS_MAX
+    assert (sizes[0], sizes[-1]) == (50_000, 0)
+
+
+def test_flushed_table_that_is_still_read_holds_up_no_other_and_is_freed_afterwards(ours: InProcess) -> None:
+    held = []
+    for count in (1, 10, 100, 1000):
+        for number in range(count):
+            ours.run(b"SET", b"%d" % number, b"1")
+        if count in (10, 1000):
+            held.append(ours.databases[0].table)
+        ours.say("FLUSHDB")
+    reap_all(ours.databases, 100)
+    assert [*map(len, held)] == [10, 1000]
+    assert waiting_keys(ours.databases) == 1010
+    held.clear()
+    reap_all(ours.databases, 100)
+    assert not ours.databases[0].retired
 
 
 def test_lazy_free_after_flushall_keeps_data_needed_by_running_snapshot(ours: InProcess) -> None:
@@ -123,7 +135,8 @@ def test_flushall_frees_nothing_immediately_and_bounded_amount_per_step(count: i
         """Of this test."""
 
     db, budget_keys = ours.databases[0], 1_000
-    names = [b"key:%d" % number for number in range(count)]
+    # Only a long key is stored as an object.
+    names = [b"%0300d" % number for number in range(count)]
     unshared = min(map(getrefcount, names))
 
     def freed_keys() -> int:
@@ -140,8 +153,8 @@ def test_flushall_frees_nothing_immediately_and_bounded_amount_per_step(count: i
     for _ in range(SLICES_MAX):
         keys, values = freed_keys(), Held.freed
         more = free_slice(ours.databases, budget_keys)
-        assert Held.freed - values <= budget_keys
-        assert freed_keys() - keys <= budget_keys
+        assert Held.freed - values < budget_keys + BUCKET_KEYS_MAX
+        assert freed_keys() - keys < budget_keys + BUCKET_KEYS_MAX
         if not more:
             break
     assert not more

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from itertools import product
 from pathlib import Path
 
 import pytest
 
-from kvservice.keyspace import memory
 from kvservice.keyspace.access import AccessTable
-from kvservice.keyspace.memory import ROUNDS_UNSEEN, MemoryMeter
-from kvservice.keyspace.slots import SLOTS_PER_RANGE, slot_of
+from kvservice.keyspace.memory import REFRESHES_PER_SAMPLE, MemoryMeter
+from replication.feature_level import LEVEL_8
 from tests.harness.inprocess import InProcess
 from tests.kvservice.keyspace.memory_probe import WORKLOADS
 
@@ -36,71 +34,27 @@ def test_memory_accounting_is_within_15_percent_of_process_growth(workload: str)
     assert 0.85 < counted / grown < 1.15
 
 
-def test_used_memory_includes_new_values_at_once_and_hash_table_overhead_when_remeasured(ours: InProcess) -> None:
+def test_used_memory_follows_each_write_at_once(ours: InProcess) -> None:
     meter = MemoryMeter(ours.databases)
     assert meter.used_bytes == 0
     ours.run(b"SET", b"a", bytes(1000))
-    assert meter.used_bytes == 48 + 1040
-    for _ in range(16):
-        meter.refresh_range()
-    full = meter.used_bytes
-    assert 130_000 < full < 140_000  # a list of 16,384 slots, and the dict of the only one that has a key
-    meter.refresh()
-    assert meter.used_bytes == full
-    ours.say("FLUSHALL")
-    meter.refresh()
+    assert 1000 < meter.used_bytes < 1100
+    ours.say("SET a 1 EX 100")
+    assert 0 < meter.used_bytes < 100
+    ours.say("DEL a")
     assert meter.used_bytes == 0
 
 
-def test_dict_overhead_is_remeasured_even_if_key_count_is_unchanged(ours: InProcess) -> None:
-    meter = MemoryMeter(ours.databases)
-    for number in range(5_000):
-        ours.run(b"SET", b"{few}%d" % number, b"1")
-    meter.refresh()
-    few = meter.overhead_bytes
-    # Gone from one slot and new in 5,000 others; DBSIZE is what it was.
-    for number in range(5_000):
-        ours.run(b"DEL", b"{few}%d" % number)
-        ours.run(b"SET", b"%d" % number, b"1")
-    for _ in range(16 * ROUNDS_UNSEEN):
-        meter.refresh_range()
-    spread = meter.overhead_bytes
-    meter.refresh()
-    assert meter.overhead_bytes == spread > 1.3 * few
-
-
-@pytest.mark.slow
-def test_hash_tables_of_slots_shrink_after_most_keys_are_deleted(ours: InProcess) -> None:
-    meter = MemoryMeter(ours.databases)
-    for number in range(100_000):
-        ours.run(b"SET", b"{%d}%d" % (number % 50, number), b"1", b"EX", b"100")
-    meter.refresh()
-    full = meter.overhead_bytes
-    for number in range(99_000):
-        ours.run(b"DEL", b"{%d}%d" % (number % 50, number))
-    left = sorted(ours.databases[0].items())
-    for _ in range(2):
-        meter.refresh()
-    assert meter.overhead_bytes < full / 4
-    assert sorted(ours.databases[0].items()) == left
-    assert ours.say("TTL {49}99999") == 100
-
-
-def test_hash_tables_enlarged_by_repeatedly_adding_and_deleting_keys_are_compacted(ours: InProcess) -> None:
+@pytest.mark.parametrize("form", [b"key:%d", b"{tag}%d"])
+def test_used_memory_falls_with_the_number_of_keys(form: bytes, ours: InProcess) -> None:
     meter, db = MemoryMeter(ours.databases), ours.databases[0]
-    tags = [tag for tag in range(5000) if slot_of(b"%d" % tag) < SLOTS_PER_RANGE]
-    for tag, number in product(tags, range(60)):
-        ours.run(b"SET", b"{%d}%d" % (tag, number), b"1")
-    meter.refresh()
-    before, kept = meter.overhead_bytes, list(db.items())
-    for tag, number in product(tags, range(60, 100)):
-        ours.run(b"SET", b"{%d}%d" % (tag, number), b"1")
-        ours.run(b"DEL", b"{%d}%d" % (tag, number))
-    meter.refresh()
-    assert meter.overhead_bytes > 1.1 * before, "one step copies only some"
-    meter.refresh()
-    assert meter.overhead_bytes < 1.05 * before
-    assert list(db.items()) == kept
+    for number in range(20_000):
+        db.set(form % number, 1)
+    db.track_use(0)
+    full = meter.used_bytes
+    for number in range(200, 20_000):
+        db.delete(form % number)
+    assert meter.used_bytes < full / 30
 
 
 def test_table_of_key_access_times_is_counted_in_used_memory(ours: InProcess) -> None:
@@ -109,33 +63,61 @@ def test_table_of_key_access_times_is_counted_in_used_memory(ours: InProcess) ->
     assert meter.used_bytes == ours.databases[0].access.bytes_used > 0
 
 
-def test_slot_dicts_are_measured_again_after_many_new_keys_but_not_after_each_few(ours, monkeypatch) -> None:
-    meter, measured = MemoryMeter(ours.databases), []
-    for number in range(6_400):
-        ours.run(b"SET", b"%d" % number, b"1")
-    meter.refresh()
-    range_bytes = memory.range_bytes
-    monkeypatch.setattr(memory, "range_bytes", lambda *args: measured.append(args) or range_bytes(*args))
-    for first, count, ranges in ((10_000, 100, 16 // ROUNDS_UNSEEN), (20_000, 200, 16)):
-        for number in range(first, first + count):
-            ours.run(b"SET", b"%d" % number, b"1")
-        measured.clear()
-        for _ in range(16):
-            meter.refresh_range()
-        assert len(measured) == ranges
-    estimate, exact = meter.overhead_bytes, MemoryMeter(ours.databases)
-    exact.refresh()
-    assert estimate == exact.overhead_bytes
-    ours.run(b"FLUSHALL")
-    for _ in range(16):
-        meter.refresh_range()
-    assert meter.overhead_bytes == 0
+RELEASED_BYTES = {
+    "SET key:%012d 123456": (64 + 32, 3),
+    "SET key:%012d 123456 EX 100": (64 + 32 + 24, 3),
+    "SET key:%012d " + "v" * 64: (64 + 112, 1.8),
+    "SET key:%012d " + "v" * 400 + " EX 100": (64 + 448 + 24, 1.1),
+    "SET key:%0200d " + "v" * 250: (240 + 288, 1),
+    "HSET key:%012d f0 value0 f1 value1 f2 value2 f3 value3 f4 value4": (64 + 96, 1.3),
+    "RPUSH key:%012d item0 item1 item2 item3 item4": (64 + 112, 1.8),
+    "RPUSH key:%012d " + " ".join(f"item{number}" for number in range(120)): (64 + 992, 1),
+}
+"""For the command that makes a key: what 0.6.0 counts without its dicts, and by which factor level 8 gains."""
+DICT_BYTES = 30
+"""The least that 0.6.0 measures for each key in its dicts."""
 
 
-def test_slots_in_use_are_those_with_a_table_of_their_own(ours) -> None:
-    for number in range(3_000):
-        ours.run(b"SET", b"%d" % number, b"1", *[b"EX", b"100"] * (number % 3 == 0))
-    db = ours.databases[0]
-    for slot_range, (tables, unused) in product(range(16), ((db.values, memory.EMPTY_SLOT), (db.expires, None))):
-        slots = range(slot_range * SLOTS_PER_RANGE, (slot_range + 1) * SLOTS_PER_RANGE)
-        assert memory.slots_in_use(tables, slot_range, unused) == [at for at in slots if tables[at] is not unused] != []
+def fill(ours: InProcess, command: str, count: int = 2000) -> int:
+    """Make keys of one slot, so that the fixed part of the table hardly counts; return how many."""
+    for number in range(count):
+        ours.say((command % number).replace("key:", "{k}:"))
+    return count
+
+
+@pytest.mark.parametrize("command", RELEASED_BYTES, ids=range(len(RELEASED_BYTES)))
+def test_keys_count_nearly_as_in_the_last_release_until_level_8(command: str, ours: InProcess) -> None:
+    meter, count = MemoryMeter(ours.databases), fill(ours, command)
+    released_bytes, gain = RELEASED_BYTES[command]
+    meter.refresh(LEVEL_8 - 1)
+    held = meter.used_bytes
+    assert released_bytes + DICT_BYTES - 8 < held / count <= released_bytes + DICT_BYTES
+    meter.refresh(LEVEL_8)
+    assert meter.used_bytes * gain <= held
+
+
+@pytest.mark.parametrize("command", [*RELEASED_BYTES][:5], ids=range(5))
+def test_key_copies_of_sorted_index_count_but_never_more_than_in_the_last_release(
+    command: str, ours: InProcess
+) -> None:
+    meter, db, count = MemoryMeter(ours.databases), ours.databases[0], fill(ours, command)
+    plain = meter.used_bytes
+    assert db.in_order(1_000_000) is not None
+    meter.refresh(LEVEL_8 - 1)
+    held = meter.used_bytes
+    meter.refresh(LEVEL_8)
+    assert min(held, plain + (9 + 64) * count) <= meter.used_bytes <= held
+    db.drop_order()
+    meter.refresh(LEVEL_8)
+    assert meter.used_bytes == plain
+
+
+def test_count_below_level_8_follows_values_that_change_their_kind(ours: InProcess) -> None:
+    meter = MemoryMeter(ours.databases)
+    fill(ours, "SET key:%012d 1")
+    meter.refresh(LEVEL_8 - 1)
+    of_counters = meter.extra_key_bytes
+    fill(ours, "SET key:%012d " + "v" * 400)
+    for _ in range(REFRESHES_PER_SAMPLE):
+        meter.refresh(LEVEL_8 - 1)
+    assert meter.extra_key_bytes == of_counters - 28 - 9

@@ -40,6 +40,24 @@ def test_returning_free_memory_to_os_is_retried_until_process_shrinks(monkeypatc
     assert calls == [0, 1, 3, 7]
 
 
+def test_free_pages_are_returned_a_second_after_the_data_has_shrunk_unless_it_grows_again(monkeypatch):
+    calls, now_s = [], [0.0]
+    monkeypatch.setattr(allocator, "give_back", lambda: calls.append(now_s[0]))
+    monkeypatch.setattr(lazy_freeing, "SHRUNK_BYTES", 1000)
+    monkeypatch.setattr(lazy_freeing, "monotonic", lambda: now_s[0])
+    monkeypatch.setattr(lazy_freeing, "resident_bytes", lambda: 1_000_000)
+    node = FakeNode()
+    freeing = lazy_freeing.LazyFreeing(node.machine, lambda _seconds, act: act())
+    write = "SET key " + "v" * 10_000
+    commands = {0: write, 1: "DEL key", 1.5: write, 5: "DEL key"}
+    for step in range(20):
+        now_s[0] = step / 2
+        if now_s[0] in commands:
+            node.run(node.peer(), commands[now_s[0]])
+        freeing.begin()
+    assert calls == [5.5]
+
+
 def resident_over_time(monkeypatch, resident_at):
     """Run for 200 s with unchanged data; return the seconds at which free pages were returned."""
     calls, now_s = [], [0]
