@@ -47,7 +47,7 @@ PARTS: Final = {
     "failover": Part("bench.cluster.failovers", "--faults 1"),
     "grpc": Part("bench.cluster.request_ids", "--rounds 1 --seconds 0.3 --filled 1000"),
     "breadth": Part("bench.breadth --part commands cluster grpc http python tools", "--rounds 1 --only (?i)^get$"),
-    "memory": Part("bench.breadth --part memory", "--only ^counter$"),
+    "memory": Part("bench.breadth --part memory sizing", "--only ^string --keys 100000"),
     "start": Part("bench.redis --only start --rounds 3", "--quick --rounds 1"),
     "documents": Part("bench.features.documents", "--documents 10000"),
     "slow-disks": Part("bench.cluster.slow_disks", "--only syncs-350ms"),

@@ -21,7 +21,7 @@ from bench.lib.report import ROOT, table
 from bench.published import PARTS, PUBLISHED, QUICK, Results, by_version, problems, read
 from bench.waits.jobs import JOBS
 
-PAGES: Final = ("README.md", "docs/reference/performance.md")
+PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/guides/sizing.md")
 CHART: Final = "docs/reference/performance.svg"
 BUSY_CORES_MAX: Final = 0.25
 BLOCK: Final = re.compile(r"<!-- figures: (?P<name>[a-z-]+) -->\n.*?<!-- /figures -->", re.DOTALL)
@@ -53,7 +53,9 @@ def blocks(results: Results) -> dict[str, str]:
         "read-modes": apps.read_modes(both),
         "follower-lease-rates": apps.follower_lease_rates({"": both, ", with network delay": results["delay"]}),
         "limited-user": apps.limited_user(both),
-        **{name: tables_of(results[name]) for name in PARTS if name != "waits"},
+        **{name: tables_of(results[name]) for name in PARTS if name not in ("waits", "memory")},
+        "memory": tables_of({"tables": results["memory"]["tables"][:1]}),
+        "sizing": tables_of({"tables": results["memory"]["tables"][1:]}),
         "waits": waits(results["waits"]),
     }
 

@@ -15,11 +15,12 @@ from bench.breadth import summary
 from bench.breadth.interfaces import cluster, commands, grpc, http, latency
 from bench.breadth.memory import memory
 from bench.breadth.python_client import python
-from bench.breadth.run import Run
+from bench.breadth.run import KEYS_MAX, Run
+from bench.breadth.sizing import sizing
 from bench.breadth.tools import tools
 from bench.lib.experiment import print_and_save, progress
 
-PARTS: Final = {part.__name__: part for part in (commands, latency, cluster, grpc, http, python, tools, memory)}
+PARTS: Final = {part.__name__: part for part in (commands, latency, cluster, grpc, http, python, tools, memory, sizing)}
 
 
 def main(arguments: list[str]) -> int:
@@ -35,13 +36,14 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--common", action="store_true", help="only the common cases")
     parser.add_argument("--rounds", type=int, default=3, help="per case (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=0.05, help="processor time per round (default: %(default)s)")
+    parser.add_argument("--keys", type=int, default=KEYS_MAX, help="for the part sizing (default: %(default)s)")
     options = parser.parse_args(arguments)
-    run = Run(options.only, options.common, options.rounds, options.seconds)
+    run = Run(options.only, options.common, options.rounds, options.seconds, options.keys)
     for name in options.part:
         PARTS[name](run)
-    if run.rows:
-        print_and_save("breadth", *summary.tables(run.rows))
-    if run.failures or not run.rows:
+    if tables := [*summary.tables(run.rows), *run.tables]:
+        print_and_save("breadth", *tables)
+    if run.failures or not tables:
         progress(f"failed: {'; '.join(run.failures) or 'no case has such a name'}")
         return 1
     return 0

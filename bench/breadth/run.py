@@ -7,12 +7,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from statistics import median
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from bench.breadth.jobs import COMMON
 from bench.breadth.meter import Meter
 from bench.breadth.servers import CaseError, Servers
-from bench.lib.experiment import progress
+from bench.lib.experiment import Table, progress
+
+KEYS_MAX: Final = 10_000_000
 
 
 class Labels(NamedTuple):
@@ -45,7 +47,10 @@ class Run:
     is_common_only: bool
     rounds: int
     round_seconds: float
+    keys: int = KEYS_MAX
     rows: list[Row] = field(default_factory=list)
+    tables: list[Table] = field(default_factory=list)
+    """The results that compare nothing."""
     failures: list[str] = field(default_factory=list)
 
     def wants(self, name: str, use: str = COMMON) -> bool:

@@ -23,7 +23,7 @@ from tests.released.test_upgrade_under_load import check_log
 KEYS = 2000
 FREE_SHARE = 0.01
 MEASURING_SECONDS = 15
-"""A node measures the dicts of all its slots within this time (keyspace/memory)."""
+"""A node of the release measures the dicts of all its slots within this time."""
 WORDS = ["".join(letters) for letters in product("bdfgklmnprt", "aiou", repeat=3)]
 ON_HASHES = "SCHEMA group TAG id TAG number NUMERIC body TEXT"
 ON_DOCUMENTS = "ON JSON SCHEMA $.group AS group TAG $.id AS id TAG $.number AS number NUMERIC"
