@@ -10,6 +10,7 @@ import pytest
 from kvservice.keyspace.access import LFU_START, MINUTE_MS, AccessTable
 from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor
 from kvservice.keyspace.slots import SLOTS
+from kvservice.node.commands.memory import key_bytes
 from tests.harness.inprocess import START_MS, InProcess
 from tests.harness.work import steps_of
 
@@ -94,7 +95,7 @@ def test_eviction_does_not_select_keys_again_that_are_already_waiting_to_be_dele
     evictor = evictor_of(ours, policy)
     first = evictor.victims(LOTS, START_MS)
     assert len(first) == VICTIMS_MAX
-    assert evictor.leaving_bytes > VICTIMS_MAX * 80
+    assert evictor.leaving_bytes == sum(key_bytes(ours.databases[0], key) for _db, key in first)
     assert not set(first) & set(evictor.victims(LOTS, START_MS)), "chosen again before they were deleted"
     evictor.settled(first)
     evictor.settled(first)
@@ -126,7 +127,7 @@ def test_bulk_lru_eviction_mostly_selects_least_recently_used_keys(tagged: bool,
         ours.run(b"SET", key, b"value")
         evictor.touch(0, [key], ours.clock.now_ms)
         ours.pass_ms(100)
-    gone = {key for _db, key in evictor.victims(600 * 150, ours.clock.now_ms)}
+    gone = {key for _db, key in evictor.victims(600 * key_bytes(ours.databases[0], keys[-1]), ours.clock.now_ms)}
     assert 500 < len(gone) < 800
     assert len(gone & set(keys[:2_000])) > 0.95 * len(gone)
 

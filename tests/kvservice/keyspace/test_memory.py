@@ -10,6 +10,7 @@ import pytest
 
 from kvservice.keyspace.access import AccessTable
 from kvservice.keyspace.memory import REFRESHES_PER_SAMPLE, MemoryMeter
+from kvservice.protocol.table import MANY_ARGUMENTS
 from replication.feature_level import LEVEL_8
 from tests.harness.inprocess import InProcess
 from tests.kvservice.keyspace.memory_probe import WORKLOADS
@@ -61,6 +62,13 @@ def test_table_of_key_access_times_is_counted_in_used_memory(ours: InProcess) ->
     meter = MemoryMeter(ours.databases)
     ours.databases[0].access = AccessTable(0)
     assert meter.used_bytes == ours.databases[0].access.bytes_used > 0
+
+
+def test_long_mget_does_not_copy_a_short_string_for_each_time_that_it_is_named(ours: InProcess) -> None:
+    ours.run(b"MSET", b"a", b"a" * 255, b"b", b"b" * 64)
+    reply = ours.run(b"MGET", *[b"a", b"b"] * MANY_ARGUMENTS)
+    assert reply == [b"a" * 255, b"b" * 64] * MANY_ARGUMENTS
+    assert len({*map(id, reply)}) == 2
 
 
 RELEASED_BYTES = {

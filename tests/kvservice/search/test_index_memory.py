@@ -191,7 +191,6 @@ def test_room_of_an_index_is_reserved_from_the_first_write_after_a_start(steps, 
     node.work_in_background()
     index_bytes = node.db.indexes.cost
     node.db.drop_indexes()
-    node.machine.memory.refresh()
     node.say(f"CONFIG SET maxmemory {node.machine.memory.used_bytes + int(room * index_bytes)}")
     node.eviction.refresh()
     node.replica.runner.scheduler.budget_ns = 0

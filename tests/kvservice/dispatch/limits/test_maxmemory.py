@@ -220,7 +220,6 @@ def test_time_over_maxmemory_is_counted_until_usage_falls_below_limit(monkeypatc
 @pytest.mark.parametrize("policy", ["allkeys-lru", "allkeys-random", "volatile-ttl"])
 def test_lowering_maxmemory_evicts_keys_without_any_write(policy: str) -> None:
     node, peer = full_node("noeviction", keys=6 * SLICE_VICTIMS)
-    node.machine.memory.refresh()
     limit = used_bytes(node) - 2 * SLICE_VICTIMS * (len(VALUE) + 100)
     assert node.run(peer, f"CONFIG SET maxmemory {limit}", f"CONFIG SET maxmemory-policy {policy}") == [OK, OK]
     for _ in range(10):
@@ -326,7 +325,6 @@ def test_eviction_with_small_maxmemory_keeps_keys_that_fit() -> None:
     peer = node.peer()
     for first in range(0, 4000, 100):
         assert node.run(peer, "MSET " + " ".join(f"k{first + number} v" for number in range(100))) == [OK]
-    node.machine.memory.refresh()
     node.limit.refresh()
     node.run(peer, f"CONFIG SET maxmemory {used_bytes(node) // 2}")
     for _ in range(4000 // SLICE_VICTIMS + 1):
