@@ -61,7 +61,7 @@ LOWEST_TESTS = tests/kvservice tests/replication tests/persistence tests/securit
 
 # The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
 SANITIZED_TESTS = $(addprefix tests/kvservice/commands/,test_common_commands.py test_differential.py test_scripts.py) \
-	$(addprefix tests/kvservice/,keyspace/test_database.py keyspace/test_expiry_times.py dispatch/slicing/test_speculator.py) \
+	$(addprefix tests/kvservice/,keyspace/test_database.py keyspace/test_expiry.py keyspace/test_key_table.py dispatch/slicing/test_speculator.py) \
 	$(addprefix tests/kvservice/,rdb scripting search/test_random_indexes.py structures protocol/test_bulk_strings.py \
 	gateway/test_front_against_general_path.py gateway/test_script_groups.py gateway/test_mixed_pipelines.py \
 	dispatch/admission/test_shortcuts.py \
@@ -78,7 +78,7 @@ SANITIZER_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py rdb/tes
 	gateway/test_front_against_general_path.py state_machine/tables/test_sets_with_request_ids.py \
 	dispatch/scripts/test_compiled_calls.py structures/test_expiring_hash.py structures/test_integer_sets.py structures/test_lists.py) \
 	$(addprefix tests/kvservice/commands/,base/test_long_double.py base/test_range_replies.py generic/test_scan.py geo hyperloglog strings/test_bits.py) \
-	tests/kvservice/protocol/test_glob.py \
+	tests/kvservice/protocol/test_glob.py tests/kvservice/keyspace/test_key_table.py \
 	$(addprefix tests/persistence/test_,durable.py framing.py) tests/replication/test_unauthenticated_peers.py
 SANITIZED_MARKERS = not tools and not root and not nightly
 SANITIZED_NAMES = not (test_lua_of_lupa or script_exceeding_memory_limit_is_stopped)
@@ -284,7 +284,7 @@ test-sanitizers: install ## More tests: Test and briefly fuzz the compiled modul
 	$(MAKE) fuzz FUZZ_SECONDS=2
 
 .PHONY: fuzz
-fuzz: install ## More tests: Feed damaged inputs to each parser for FUZZ_SECONDS, under ASan and UBSan
+fuzz: install ## More tests: Fuzz each parser and the table of keys for FUZZ_SECONDS, under ASan and UBSan
 	TEST_FUZZ_SECONDS=$(FUZZ_SECONDS) TEST_FUZZ_SEED=$(FUZZ_SEED) .ci/sanitizers -n $(JOBS) -rP tests/fuzz $(PYTEST_ARGS)
 
 .PHONY: test-console

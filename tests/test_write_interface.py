@@ -1,7 +1,7 @@
-"""Only the write interface changes the slot dicts, the indexes and the counters of a database.
+"""Only the write interface changes the table, the indexes and the counters of a database.
 
 The check reads source lines, because Python's parser cannot read Cython. It goes by names: a database is anything
-called like one, and a local name or attribute that was assigned one of its dicts or lists stands for that container.
+called like one, and a name or attribute that was assigned its table or one of its lists stands for that container.
 """
 
 import re
@@ -10,24 +10,31 @@ from pathlib import Path
 
 import pytest
 
+from kvservice.keyspace.key_table import KeyTable
+
 PACKAGE = Path(__file__).resolve().parents[1] / "kvservice"
 INTERFACE = {"keyspace/database.py"}
 # Lazy free takes apart what the interface has already detached from the database.
 LAZY_FREE = "keyspace/lazy_free.py"
 
-LIVE = "values|expires|expiry|large_slots|order|key_count|expiry_count|bytes_used|changes"
+LIVE = "table|order|key_count|expiry_count|bytes_used|changes"
 DETACHED = "retired|retired_key_bytes|dropped|flushed_keys"
 DATABASE = r"(?:\b_?(?:db|database|base|left|right|ours|theirs|source|target|each)|databases\[[^]]*\])"
 INDEXES = r"(?:\[(?:[^][]|\[[^]]*\])*\])*"
 ASSIGNED = r"(?:, [\w.\[\]]+)* (?:[-+|]?=) "
-MUTATORS = r"\.(?:add|append|clear|discard|discard_all|due|extend|load|pop|popitem|remove|setdefault|update)\("
+TABLE_MUTATORS = {"put", "set_time", "remove", "load", "free"}
+TABLE_READERS = {
+    "advance", "branch_bytes", "check_invariants", "cost_at", "count_due_in_slot", "count_in_slot", "depth", "due",
+    "earliest_ms", "entries_in", "estimate_due", "expiry_count", "get", "key_at", "keys_around", "keys_in", "next_slot",
+    "object_at", "place_of", "prefetch_keys", "slot_of", "spans", "time_of",
+}  # fmt: skip
+MUTATORS = rf"\.(?:add|append|clear|discard|discard_all|extend|pop|{'|'.join(TABLE_MUTATORS)})\("
 
 
 def statements(source: str) -> Iterator[str]:
-    """Yield the lines of code, with Cython's casts and item accessors rewritten as Python."""
+    """Yield the lines of code, with Cython's casts removed."""
     for line in re.sub(r'(?s)""".*?"""', "", source).splitlines():
         line = re.sub(r"<\w+[*?]?>|\s+#.*|^#.*", "", line).strip()
-        line = re.sub(r"\b(?:list_item|PyList_GET_ITEM)\(([\w.]+), ([^()]+)\)", r"\1[\2]", line)
         for _ in range(2):
             line = re.sub(rf"(?<![\w\])])\(([\w.]+{INDEXES})(?: or {{}})?\)", r"\1", line)
         yield re.sub(r"^cdef (?:\w+\*? )(?=\w+ =)", "", line)
@@ -38,16 +45,19 @@ def writes(source: str, fields: str = f"{LIVE}|{DETACHED}") -> list[str]:
     is_subclass = re.search(r"^class \w+\(\w*Database\)", source, re.MULTILINE)
     owner = rf"(?:{DATABASE}|\bself)" if is_subclass else DATABASE
     field = rf"{owner}\.(?:{fields})\b"
-    aliases = {"found.keys"}
+    # A table can also be passed to a function, or be kept by an object such as a walk.
+    tables = set(re.findall(r"(\w+): KeyTable\b", source) + re.findall(r"\bKeyTable (\w+)", source))
+    tables |= {f"self.{name}" for name in tables} | {"walk.table"}
+    aliases = set(tables)
     found = []
     for line in statements(source):
         if re.match(r"(?:c?def|async def) .*:$", line):
-            aliases = {name for name in aliases if "." in name}
+            aliases = tables | {name for name in aliases if "." in name}
         alias = rf"(?<![\w.])(?:{'|'.join(map(re.escape, aliases))})\b"
         either = f"(?:{field}|{alias})"
         if re.search(
             rf"{field}{INDEXES}{ASSIGNED}|{alias}\[.*\]{ASSIGNED}|{either}{INDEXES}{MUTATORS}"
-            rf"|^del [\w.]*{either}\[|Py(?:Dict|List)_(?:Set|Del|Clear|Pop|SET)\w*\([\w.]*{either}",
+            rf"|^del [\w.]*{either}\[",
             line,
         ):
             found.append(line)
@@ -68,33 +78,36 @@ def test_only_database_module_modifies_database_internals() -> None:
     wrong = [
         f"{name}: {line}"
         for name, source in sorted(sources.items())
-        if name not in INTERFACE
+        if name not in INTERFACE and not name.startswith("keyspace/key_table")
         for line in (writes(source, LIVE) if name == LAZY_FREE else writes(source))
+        if not (name == LAZY_FREE and ".free(" in line)
     ]
     assert wrong == []
+
+
+def test_every_method_of_the_table_is_known_to_change_keys_or_not() -> None:
+    assert {name for name in vars(KeyTable) if not name.startswith("_")} == TABLE_MUTATORS | TABLE_READERS
 
 
 @pytest.mark.parametrize(
     "source",
     [
-        "db.values[slot][key] = value",
+        "db.table.put(key, value)",
         "ctx.db.changes += 1",
         "self._db.key_count -= 1",
         "machine.databases[0].bytes_used = 0",
         "order, db.order = db.order, None",
-        "db.values, other = [], 1",
-        "del database.expires[slot][key]",
-        "(db.expires[slot] or {}).pop(key)",
-        "db.expiry.add(slot, 5)",
+        "db.table, other = [], 1",
+        "del database.retired[:1]",
+        "db.order.add(key)",
         "self._base.dropped += values",
-        "values, expires = db.values, db.expires\nkeys = values[slot]\nkeys[key] = value",
-        "if keys := db.values[slot]:\n    keys.clear()",
+        "table, order = db.table, db.order\ntable.set_time(key, 5)",
+        "if table := db.table:\n    table.free(1)",
+        "def drop(table: KeyTable, key):\n    table.remove(key)",
+        "walk.table.load(values, None)",
         "class Mine(Database):\n    def f(self):\n        self.key_count += 1",
-        "cdef dict keys = (<list>db.values)[found.slot]\nkeys.setdefault(key, value)",
-        "(<dict>(<list>db.values)[slot])[key] = value",
-        "self._values = db.values\ncdef int f(self):\n    cdef PyObject* keys = list_item(<PyObject*>self._values, n)\n"
-        "    PyDict_SetItem(<object>keys, key, value)",
-        "PyDict_DelItem(<object>found.keys, key)",
+        "(<KeyTable>db.table).put(key, value)",
+        "cdef KeyTable _table\ncdef int f(self):\n    self._table.remove(key)",
     ],
 )
 def test_source_code_lint_detects_each_form_of_direct_write_to_database_internals(source: str) -> None:
@@ -104,12 +117,12 @@ def test_source_code_lint_detects_each_form_of_direct_write_to_database_internal
 @pytest.mark.parametrize(
     "source",
     [
-        "value = db.values[slot].get(key)",
+        "value = db.table.get(key)",
         "if db.key_count == 0 or db.changes >= 1:",
-        "keys = dict(db.values[slot])\nkeys.pop(key)",
-        "keys = db.values[slot]\ndef other(keys):\n    keys.pop(key)",
+        "keys = list(db.table)\nkeys.remove(key)",
+        "keys = db.table\ndef other(keys):\n    keys.remove(key)",
         "self.bytes_used += 1",
-        "node.values.append(body)",
+        "node.table.remove(body)",
     ],
 )
 def test_lint_against_direct_database_writes_ignores_reads_and_unrelated_objects(source: str) -> None:

@@ -1,6 +1,8 @@
-"""Active expiry finds all keys that are due, in bounded slices, and its index does not grow with the keys."""
+"""Active expiry finds all keys that are due, in bounded slices, and renewing a TTL takes no memory."""
 
 from __future__ import annotations
+
+import tracemalloc
 
 import pytest
 from hypothesis import given, settings
@@ -8,10 +10,10 @@ from hypothesis import strategies as st
 
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.expiry_index import CORRECTIONS_MAX, HEAP_ENTRY_BYTES, HEAP_MAX
-from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.keyspace.slots import slot_of
 from tests.harness.inprocess import START_MS, InProcess
 from tests.harness.sizes import examples
+from tests.harness.stored import stored_times
 from tests.harness.work import steps_of
 
 DAY_MS = 86_400_000
@@ -23,10 +25,6 @@ def database(expiry_times: dict[bytes, int]) -> Database:
     for key, expiry_ms in expiry_times.items():
         db.set_until(key, b"v", expiry_ms)
     return db
-
-
-def stored(db: Database) -> dict[bytes, int]:
-    return {key: expiry_ms for times in filter(None, db.expires) for key, expiry_ms in times.items()}
 
 
 def drain(db: Database, now_ms: int, limit: int = 1000) -> int:
@@ -44,9 +42,9 @@ def drain(db: Database, now_ms: int, limit: int = 1000) -> int:
 @pytest.mark.parametrize("expiry_ms", [1, START_MS, START_MS + DAY_MS, (1 << 63) - 2])
 def test_active_expiry_removes_key_at_its_expiry_time_and_not_before(expiry_ms: int) -> None:
     db = database({b"key": expiry_ms})
-    assert db.expiry.next_expiry_ms() == expiry_ms
+    assert db.table.earliest_ms() == expiry_ms
     assert (drain(db, expiry_ms - 1), drain(db, expiry_ms)) == (0, 1)
-    assert db.expiry.next_expiry_ms() is None
+    assert db.table.earliest_ms() is None
 
 
 def test_next_expiry_time_ignores_postponed_and_removed_ttls() -> None:
@@ -54,27 +52,31 @@ def test_next_expiry_time_ignores_postponed_and_removed_ttls() -> None:
     db.set_expiry(b"renewed", START_MS + DAY_MS)
     db.delete(b"deleted")
     db.persist(b"persisted")
-    assert db.expiry.next_expiry_ms() == START_MS + DAY_MS
+    assert db.table.earliest_ms() == START_MS + DAY_MS
 
 
 def test_expired_keys_are_counted_until_they_are_removed() -> None:
     db = database({b"%d" % number: START_MS + number for number in range(200)})
-    assert [db.expiry.count_due(START_MS + ms) for ms in (-1, 0, 99, DAY_MS)] == [0, 1, 100, 200]
+    assert [db.table.estimate_due(START_MS + ms) for ms in (-1, 0, 99, DAY_MS)] == [0, 1, 100, 200]
     db.remove_due(START_MS + 99, 30)
-    assert db.expiry.count_due(START_MS + 99) == 70
+    assert db.table.estimate_due(START_MS + 99) == 70
 
 
 def test_count_of_expired_keys_is_estimated_across_many_slots() -> None:
     db = database({b"{%d}%d" % divmod(number, 4): START_MS + number % 4 for number in range(8000)})
-    assert db.expiry.count_due(START_MS) == 2000
+    assert db.table.estimate_due(START_MS) == 2000
 
 
 @pytest.mark.parametrize("step_ms", [7, -7])
-def test_expiry_index_size_stays_bounded_when_ttl_is_renewed_repeatedly(step_ms: int) -> None:
+def test_memory_stays_bounded_when_ttl_is_renewed_repeatedly(step_ms: int) -> None:
     db = database({b"session": START_MS, b"other": START_MS + DAY_MS})
-    for number in range(2 * HEAP_MAX):
-        db.set_expiry(b"session", START_MS + number * step_ms)
-        assert db.expiry.size_bytes <= 8 * SLOTS + HEAP_ENTRY_BYTES * HEAP_MAX
+    tracemalloc.start()
+    try:
+        for number in range(20_000):
+            db.set_expiry(b"session", START_MS + number * step_ms)
+        assert tracemalloc.get_traced_memory()[1] < 20_000
+    finally:
+        tracemalloc.stop()
     assert drain(db, START_MS + DAY_MS) == 2
 
 
@@ -88,22 +90,23 @@ def test_work_per_active_expiry_step_is_independent_of_key_count(name: bytes, sp
         before = db.key_count
         assert steps_of(lambda: expire_slice([db], START_MS + 1000, limit)) < 200 * limit
         assert before - db.key_count == limit
-    assert steps_of(lambda: db.expiry.passed(START_MS + 1000, limit)) < 200 * limit
+    assert steps_of(lambda: db.table.due(START_MS + 1000, limit)) < 200 * limit
     drain(db, START_MS + 20_000)
     assert db.key_count == 0
 
 
-def test_outdated_entries_in_expiry_index_are_corrected_in_small_steps() -> None:
+def test_outdated_bounds_of_expiry_times_are_corrected_in_small_steps() -> None:
     names = [b"key:%d" % number for number in range(5000)]
     db = database(dict.fromkeys(names, START_MS) | {b"due": START_MS + 1})
     for name in names:
         db.set_expiry(name, START_MS + DAY_MS)
-    assert steps_of(lambda: expire_slice([db], START_MS + 1, 10)) < 100 * CORRECTIONS_MAX
+    # The one that is due lies behind 5,000 outdated bounds, which is too much work for one slice.
+    assert expire_slice([db], START_MS + 1, 10) == (0, True)
     assert drain(db, START_MS + 1, 10) == 1
-    assert db.expiry.next_expiry_ms() == START_MS + DAY_MS
+    assert db.table.earliest_ms() == START_MS + DAY_MS
 
 
-ACTS = ["set", "set", "postpone", "persist", "delete", "pass", "shrink", "flush", "reload"]
+ACTS = ["set", "set", "postpone", "persist", "delete", "pass", "flush", "reload"]
 
 
 @settings(max_examples=examples(150))
@@ -128,13 +131,10 @@ def test_active_expiry_matches_dict_model_under_random_operations(
         elif act == "pass":
             now_ms += amount_ms
             due = [key for key in plain if plain[key] <= now_ms]
-            found = db.expiry.passed(now_ms, limit)
+            found = db.table.due(now_ms, limit)
             assert len({*found} & {*due}) == len(found) == min(limit, len(due))
-            assert sorted(found, key=plain.__getitem__) == found
             assert drain(db, now_ms, limit) == len(due)
             plain = {key: expiry_ms for key, expiry_ms in plain.items() if expiry_ms > now_ms}
-        elif act == "shrink" and db.key_count:
-            db.shrink_slot(slot_of(key), bool)
         elif act in ("flush", "reload"):
             plain = plain if act == "reload" else {}
             loaded = database({})
@@ -144,8 +144,8 @@ def test_active_expiry_matches_dict_model_under_random_operations(
         assert db.expiry_count == len(plain)
         # Not each time, because this corrects the bounds.
         if amount_ms % 3 == 0:
-            assert db.expiry.next_expiry_ms() == min(plain.values(), default=None)
-    assert stored(db) == plain
+            assert db.table.earliest_ms() == min(plain.values(), default=None)
+    assert stored_times(db) == plain
     assert drain(db, now_ms + DAY_MS, limit) == len(plain)
 
 

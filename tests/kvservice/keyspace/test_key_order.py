@@ -8,6 +8,7 @@ import pytest
 
 from kvservice.commands.internal.key_ranges import DELETE_RANGE, first_live
 from kvservice.errors import RequestError
+from kvservice.keyspace import key_order
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.key_order import PARTITION_KEYS, KeyOrder, KeyOrderBuilder
@@ -24,12 +25,11 @@ TURNS = 120
 
 
 def check(db: Database) -> None:
-    """Check that a fully built index has exactly the stored keys, and shares their objects instead of copying them."""
+    """Check that a fully built index has exactly the stored keys."""
     assert isinstance(db.order, KeyOrder)
-    stored = [key for keys in db.values for key in keys]
+    stored = list(db.table)
     ordered = [key for block in db.order.blocks for key in block]
     assert ordered == sorted(stored)
-    assert set(map(id, ordered)) == set(map(id, stored)), "keys are there once"
 
 
 def some_commands(rng: Random) -> list[Args]:
@@ -80,7 +80,8 @@ def test_sorted_key_index_matches_stored_keys_after_random_commands(seed: int) -
 
 
 @pytest.mark.parametrize("name", [b"{tag}%d", b"%d"])
-def test_sorted_key_index_includes_changes_made_while_it_is_built(name: bytes) -> None:
+def test_sorted_key_index_includes_changes_made_while_it_is_built(name: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_order, "KEYS_LISTED", 50)
     db = FakeNode().machine.databases[0]
     rng = Random(1)
     for number in range(5_000):

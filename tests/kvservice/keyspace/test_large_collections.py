@@ -13,11 +13,12 @@ from kvservice.keyspace import lazy_free
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.eviction import Evictor
 from kvservice.keyspace.expiry import expire_slice
+from kvservice.keyspace.key_table import PLACES
 from kvservice.keyspace.lazy_free import free_slice, waiting_keys
-from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import content_of, type_of
 from kvservice.node.commands.memory import key_bytes
-from kvservice.state_machine.same_slots import have_same
+from kvservice.state_machine.same_keys import have_same
 from kvservice.state_machine.snapshot import SnapshotDataDamaged, SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.snapshot_slot import CHUNK_BYTES
 from kvservice.state_machine.tables.registry import StateTables
@@ -108,7 +109,7 @@ def test_snapshot_saves_large_collections_in_pieces_as_of_its_start(ours: InProc
     assert walk.items == len(expected)
     fresh = loaded(chunks)
     assert {key: (content_of(value), fresh.expiry_of(key)) for key, value in fresh.items()} == expected
-    assert list(fresh.values[slot_of(b"{t}")]) == list(expected)
+    assert fresh.table.count_in_slot(slot_of(b"{t}")) == len(expected)
     assert abs(fresh.bytes_used - bytes_used) < bytes_used // 20
 
 
@@ -160,7 +161,7 @@ def test_deleted_overwritten_expired_or_flushed_collection_is_freed_incrementall
         drop()
         if db.retired:
             while not db.dropped:
-                free_slice(ours.databases, 100)
+                free_slice(ours.databases, 1)
         [dropped] = db.dropped
         assert waiting_keys(ours.databases) >= 1
         assert dropped.cost == whole
@@ -204,11 +205,11 @@ def test_comparing_two_databases_detects_collection_with_different_content_or_en
     fill(ours)
     fill(same)
     fill(other)
-    assert all(have_same(ours, same, slot, 0) for slot in range(SLOTS))
+    assert have_same(ours, same, 0, PLACES, 0)
     other.get(b"{t}smallSet").put(b"one more")  # type: ignore[union-attr,call-arg]
-    assert not have_same(ours, other, slot_of(b"{t}"), 0)
+    assert not have_same(ours, other, 0, PLACES, 0)
     same.get(b"{t}smallList").encoding = 0  # type: ignore[union-attr]
-    assert not have_same(ours, same, slot_of(b"{t}"), 0)
+    assert not have_same(ours, same, 0, PLACES, 0)
 
 
 @pytest.mark.parametrize("value_class", CLASSES)
