@@ -13,6 +13,7 @@ They have the Raft paper's names where it has one:
     match                  the newest leader's match index for a peer is on that peer's disk
     own term               a leader commits by counting replicas only for entries of its own term
     equal states           at the same index, all state machines are equal
+    consistent keys        a database's table is intact, and its counters agree with it
     read leases            a node that holds a read lease is a voter, and has every entry that any node has committed
 
 Guarantees: a violation raises `RuleBroken` in the event that causes it.
@@ -27,6 +28,7 @@ from typing import TYPE_CHECKING, Final
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.key_table import PLACES
 from kvservice.keyspace.value_types import type_of
+from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 
 if TYPE_CHECKING:
     from replication.core.membership import Configuration
@@ -267,6 +269,18 @@ class Rules:
 
 def _named(entry: Entry) -> str:
     return f"entry {entry.index} of term {entry.term} kind {int(entry.kind)} stamp {entry.stamp_ms} {entry.payload!r}"
+
+
+def check_keys(name: str, databases: Sequence[Database]) -> None:
+    """Raise RuleBroken unless the counters of a node's databases agree with their tables. It reads every key."""
+    for database in databases:
+        table = database.table
+        table.check_invariants()
+        size = sum([key_cost(key) + cost_of(value) for key, value in table.entries_in(0, PLACES)[0].items()])
+        stored = len(table), table.expiry_count, size + EXPIRY_BYTES * table.expiry_count
+        counted = database.key_count, database.expiry_count, database.bytes_used
+        if counted != stored:
+            raise RuleBroken("consistent keys", f"{name} counts {counted} keys, times and bytes, but stores {stored}")
 
 
 def digest_of(databases: Sequence[Database], stamp_ms: int) -> int:

@@ -30,9 +30,11 @@ from replication.core.messages import InstallSnapshot
 from replication.node import Node
 from replication.snapshot_receiver import INCOMING, remove_partial_snapshots
 
-SLICE_KEYS: Final = 6000
-"""Empty slots count too, so every snapshot takes at least three slices."""
-SLICE_US: Final = 2_000
+KEY_SLICES: Final = 4
+"""Even few keys take about this many slices, so that writes meet keys that are not saved yet."""
+LAST_SLICE_ITEMS: Final = 6000
+SLICE_US: Final = (2_000, 40_000)
+"""The time between slices, by the index of the snapshot. With the first, few snapshots meet a write at all."""
 SENT_AGAIN_SHARE: Final = 0.2
 SENT_AGAIN_US_MAX: Final = 3_000_000
 """SENT_AGAIN_SHARE of the snapshots arrive again up to this much later, as if their acknowledgment was lost."""
@@ -172,15 +174,16 @@ class SimulatedSnapshots:
             return
         self._walk = machine.begin_walk()
         writer = SnapshotWriter(self._directory, self._host.disk, meta, self._written, self._failed, threaded=False)
-        self._walk_on(writer)
+        self._walk_on(writer, sum(database.key_count for database in machine.databases))
 
-    def _walk_on(self, writer: SnapshotWriter) -> None:
+    def _walk_on(self, writer: SnapshotWriter, keys: int) -> None:
         walk = self._walk
         assert walk is not None
-        chunk = walk.next_slice(SLICE_KEYS)
+        chunk = walk.next_slice(keys // KEY_SLICES + 1 if walk.items < keys else LAST_SLICE_ITEMS)
         if chunk is not None:
             writer.put(chunk)
-            self._world.clock.after(SLICE_US, self._host.enter, self._process, self._walk_on, writer)
+            pause_us = SLICE_US[self._started_index % len(SLICE_US)]
+            self._world.clock.after(pause_us, self._host.enter, self._process, self._walk_on, writer, keys)
             return
         self._process.machine.snapshot = self._walk = None
         writer.finish(walk.items, walk.digest.to_bytes(8, "big"))

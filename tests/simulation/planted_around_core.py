@@ -180,7 +180,9 @@ def snapshots_leave_out_deadlines() -> Planted:
     def load_lasting(loader: SnapshotLoader, chunk: bytes) -> bool:
         is_last = load(loader, chunk)
         for database in loader._databases:
-            database.expires[:] = [None] * len(database.expires)
+            for key in database.table:
+                if database.stored_expiry(key) is not None:
+                    database.remove_expiry(key)
         return is_last
 
     with patch.object(SnapshotLoader, "load", load_lasting):

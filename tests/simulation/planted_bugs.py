@@ -47,6 +47,7 @@ from tests.simulation import (
     planted_in_followers,
     planted_in_fronts,
     planted_in_indexes,
+    planted_in_keys,
     planted_in_leases,
     planted_in_local_state,
     planted_in_locks,
@@ -92,6 +93,7 @@ PLANTED_BUGS: Final[dict[str, Plant]] = (
     | _plants(planted_in_local_state)
     | _plants(planted_in_requests)
     | _plants(planted_in_leases)
+    | _plants(planted_in_keys)
 )
 
 
@@ -115,6 +117,10 @@ RESET: Final = Conditions(3, ("reset", "slow link"), 400_000, 50_000, types=("li
 COMING_AND_GOING: Final = Conditions(5, ("members", "transfer", "partition"), 400_000, 200_000)
 BEHIND: Final = Conditions(3, ("snapshot", "partition", "kill", "slow link", "pause"), 400_000, 100_000)
 """Followers that need snapshots."""
+SMALL_BUCKETS: Final = BEHIND._replace(
+    thresholds=(("keyspace.key_table.BUCKET_KEYS_MAX", 2), ("keyspace.key_table.CHILDREN_MAX", 4))
+)
+"""Snapshots of slots that have several buckets."""
 WORN: Final = Conditions(3, ("wipe", "rot", "partition", "kill", "transfer"), 700_000, 200_000)
 """Disks that lose what they had."""
 FORGETFUL: Final = Conditions(
@@ -230,6 +236,13 @@ EXPECTED: Final = {
         "liveness", COMING_AND_GOING._replace(faults=("members", "snapshot", "kill"))
     ),
     "snapshots are not of one moment": Expected("equal states", BEHIND),
+    "snapshots miss a bucket": Expected("equal states", SMALL_BUCKETS),
+    "snapshots save one bucket of a changing slot": Expected(
+        "equal states",
+        SMALL_BUCKETS._replace(
+            faults=("snapshot", "snapshot", "kill"), pause_us=10_000, fault_seconds=5, types=("string",)
+        ),
+    ),
     "snapshots leave out deadlines": Expected("equal states", BEHIND),
     "renames snapshots before they are durable": Expected(
         "no damage by itself", FORGETFUL._replace(faults=("snapshot", "power cut"))

@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from kvservice.assembly.replica import ReplicaParts
+from kvservice.commands.internal.transactions import Whole
+from kvservice.state_machine.tables.subscriptions import CHANNEL
 
 
 @contextmanager
@@ -38,15 +40,16 @@ def tells_messages_as_they_are_sent() -> Iterator[None]:
 
     def begin(replica: ReplicaParts, *arguments: object) -> None:
         build(replica, *arguments)
-        dispatch = replica.admitter.transactions._exec
+        dispatch = replica.dispatcher.dispatch
 
-        def run(session, spec, args, error):  # type: ignore[no-untyped-def]
-            for command in session.transaction.commands if session.transaction is not None else []:
+        # Not in the admission of EXEC, which most transactions bypass (dispatch/clients/plain_transactions).
+        def tell_first(session, specs, calls, *rest, **named):  # type: ignore[no-untyped-def]
+            for command in (command for call in calls if isinstance(call, Whole) for command in call.inside):
                 if command[0] == b"PUBLISH":
-                    replica.pubsub.publish(b"c", command[1], command[2])
-            return dispatch(session, spec, args, error)
+                    replica.pubsub.publish(CHANNEL, command[1], command[2])
+            return dispatch(session, specs, calls, *rest, **named)
 
-        replica.admitter.transactions._exec = run
+        replica.dispatcher.dispatch = tell_first
 
     with patch.object(ReplicaParts, "__init__", begin):
         yield

@@ -19,8 +19,7 @@ def removes_ranges_by_what_a_node_still_stores() -> Iterator[None]:
     """Keys whose deadline has passed count where the node has not dropped them yet."""
 
     def first_stored(db: Database, first: bytes, end: bytes | None, count: int) -> list[bytes]:
-        stored = (key for keys in db.values for key in keys)
-        return sorted(key for key in stored if first <= key and (end is None or key < end))[:count]
+        return sorted(key for key in db.table if first <= key and (end is None or key < end))[:count]
 
     with patch.object(key_ranges, "first_live", first_stored):
         yield

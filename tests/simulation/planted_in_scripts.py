@@ -81,7 +81,7 @@ def lets_scripts_change_committed_values() -> Iterator[None]:
 @contextmanager
 def journals_no_expiry_times() -> Iterator[None]:
     """The journal saves the value of a key, but not its expiry time."""
-    with edited(Journal, "save", "db.stored_expiry(slot, key)", "None"):
+    with edited(Journal, "save", "db.stored_expiry(key)", "None"):
         yield
 
 

@@ -71,7 +71,7 @@ def _arrives(change: Callable[[object], object]) -> AbstractContextManager[objec
     def load_changed(db, slot, plain, expiries, others) -> None:
         load_part(db, slot, plain, expiries, others)
         for key in plain:
-            change(db.values[slot][key])
+            change(db.table[key])
 
     return patch.object(snapshot, "_load_part", load_changed)
 
@@ -93,7 +93,7 @@ def _left_out(lost: bytes) -> AbstractContextManager[object]:
     def load_others(db, slot, plain, expiries, others) -> None:
         load_part(db, slot, plain, expiries, others)
         if lost in plain:
-            db.remove(slot, lost)
+            db.remove(lost)
 
     return patch.object(snapshot, "_load_part", load_others)
 

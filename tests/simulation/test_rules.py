@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvservice.node.commands.registry import TABLE
-from kvservice.simulation.rules import DurableLog, RuleBroken, Rules, digest_of
+from kvservice.simulation.rules import DurableLog, RuleBroken, Rules, check_keys, digest_of
 from kvservice.state_machine.machine import Machine
 from replication.core.membership import Configuration
 from replication.core.messages import Entry, HardState
@@ -188,6 +188,15 @@ def test_data_checksum_of_simulator_differs_for_different_keys_values_and_ttls()
     ]
     digests = [digest_of(machine.databases, 1000) for machine in machines]
     assert len(set(digests)) == len(digests)
+
+
+@pytest.mark.parametrize("counter", ["key_count", "expiry_count", "bytes_used"])
+def test_counter_of_a_database_that_disagrees_with_its_table_breaks_a_rule(counter: str) -> None:
+    databases = machine_after(b"SET k 1 PX 5000", b"RPUSH list a").databases
+    check_keys("a", databases)
+    setattr(databases[0], counter, getattr(databases[0], counter) + 1)
+    with pytest.raises(RuleBroken, match="consistent keys"):
+        check_keys("a", databases)
 
 
 def test_data_checksum_of_simulator_ignores_key_order_within_slot() -> None:

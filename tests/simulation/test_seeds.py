@@ -36,6 +36,7 @@ from tests.simulation.planted_bugs import (
     RANGES,
     SCRIPTS,
     SHARED,
+    SMALL_BUCKETS,
     TRANSACTIONS,
 )
 from tests.simulation.runs import run_until
@@ -159,6 +160,19 @@ def test_simulation_that_uses_c_extension_for_redis_protocol_is_deterministic() 
     assert min(world.counts[f"command batches of {role}"] for role in ("leaders", "followers")) > 0
     assert min(world.counts[f"script groups of {role}"] for role in ("leaders", "followers")) > 0
     assert trace_of(2, conditions) == (world.events(), world.network.sent, world.ledger.acknowledged)
+
+
+@pytest.mark.slow
+def test_simulation_with_small_buckets_has_deep_tables_and_is_deterministic() -> None:
+    conditions = SMALL_BUCKETS._replace(fault_seconds=5)
+    assert trace_of(1, conditions) == trace_of(1, conditions)
+    world = World(1, conditions)
+
+    def depth() -> int:
+        machines = [host.process.state.machine for host in world.hosts.values() if host.process is not None]
+        return max((machine.databases[0].table.depth() for machine in machines), default=0)
+
+    run_until(world, 1, lambda: depth() >= 5)
 
 
 @pytest.mark.slow
