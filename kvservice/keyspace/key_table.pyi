@@ -5,7 +5,7 @@ is there until it is removed.
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Final, final
+from typing import Any, Final, final
 
 from kvservice.keyspace.values import Value
 
@@ -82,8 +82,14 @@ class KeyTable:
     def keys_in(self, first: int, end: int) -> list[bytes]:
         """Return the keys of a span."""
 
-    def entries_in(self, first: int, end: int) -> tuple[dict[bytes, Value], list[int | None] | None]:
-        """Return the values of a span by key, and their expiry times in that order unless no key has one."""
+    def entries_in(
+        self, first: int, end: int, others: list[Any] | None = None
+    ) -> tuple[dict[bytes, Value], list[int | None] | None]:
+        """Return the values of a span by key, and their expiry times in that order unless no key has one.
+
+        With ``others``, return only short keys with short strings or integers. Of each other key, append the name, the
+        value and the expiry time or None to that list.
+        """
 
     def key_at(self, rank: int, expiring: bool = False) -> bytes:
         """Return the key of a rank among all keys, or among those with an expiry time. Raise IndexError."""
@@ -132,6 +138,9 @@ class Walk:
     @property
     def is_done(self) -> bool:
         """Whether all places have been handed out."""
+
+    def is_done_with(self, slot: int) -> bool:
+        """Return whether all places of a slot have been handed out."""
 
     def take_around(self, key: bytes) -> tuple[int, int] | None:
         """Return a span with the place of a key and at most one bucket; None if that place is handed out already."""

@@ -12,8 +12,6 @@ Leaves to the caller: depending neither on the order of keys nor on the bounds o
 nor on the identity of a short string or an integer, which is made anew for each lookup.
 """
 
-from bisect import bisect_right
-
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.long cimport PyLong_AsLongLongAndOverflow
@@ -185,10 +183,10 @@ cdef Py_ssize_t records_in(KeyTable table, Span* span, const uint8_t** records) 
     return found
 
 
-cdef int collect(KeyTable table, uint64_t first, uint64_t end, list keys, dict values, list times) except -1:
+cdef int collect(KeyTable table, Span span, list keys, dict values, list times, list others) except -1:
     """Add the keys of a span to ``keys``, or else their values and times. No object made here starts the collector."""
     cdef const uint8_t* records[BUCKET_CAPACITY]
-    cdef Span span = Span(first, end)
+    cdef uint64_t end = span.end
     cdef Py_ssize_t at, found = records_in(table, &span, records)
     cdef bint has_times = False
     while found >= 0:
@@ -196,9 +194,16 @@ cdef int collect(KeyTable table, uint64_t first, uint64_t end, list keys, dict v
             if keys is not None:
                 keys.append(key_in(records[at]))
                 continue
-            values[key_in(records[at])] = value_in(records[at])
-            has_times |= records[at][2] & EXPIRES
-            times.append(<object>time_in(records[at]) if records[at][2] & EXPIRES else None)
+            key, value = key_in(records[at]), value_in(records[at])
+            expiry_ms = <object>time_in(records[at]) if records[at][2] & EXPIRES else None
+            if others is not None and records[at][2] & (IS_OBJECT | HAS_LONG_KEY):
+                others.append(key)
+                others.append(value)
+                others.append(expiry_ms)
+            else:
+                values[key] = value
+                has_times |= records[at][2] & EXPIRES
+                times.append(expiry_ms)
         span.first, span.end = span.end, end
         found = records_in(table, &span, records)
     return has_times
@@ -414,13 +419,13 @@ cdef class KeyTable:
 
     def keys_in(self, uint64_t first, uint64_t end):
         cdef list keys = []
-        collect(self, first, end, keys, None, None)
+        collect(self, Span(first, end), keys, None, None, None)
         return keys
 
-    def entries_in(self, uint64_t first, uint64_t end):
+    def entries_in(self, uint64_t first, uint64_t end, list others=None):
         cdef dict values = {}
         cdef list times = []
-        return values, (times if collect(self, first, end, None, values, times) else None)
+        return values, (times if collect(self, Span(first, end), None, values, times, others) else None)
 
     def __iter__(self):
         for first, end in self.spans():
@@ -589,39 +594,70 @@ cdef class Walk:
     """Hands out each place of a table once, in spans."""
 
     cdef readonly KeyTable table
-    cdef list _bounds  # first and end of each span that is handed out, ascending; adjacent spans are joined
+    cdef uint64_t* _bounds  # first and end of each span that is handed out, ascending; adjacent spans are joined
+    cdef Py_ssize_t _count, _room
 
     def __cinit__(self, KeyTable table not None):
-        self.table, self._bounds = table, []
+        self.table = table
+
+    def __dealloc__(self):
+        PyMem_RawFree(self._bounds)
 
     @property
     def is_done(self):
-        return len(self._bounds) == 2 and self._bounds[0] == 0 and self._bounds[1] == END
+        return self._count == 2 and self._bounds[0] == 0 and self._bounds[1] == END
+
+    def is_done_with(self, uint64_t slot):
+        cdef Py_ssize_t at = self._bounds_up_to(slot << SLOT_AT)
+        return at % 2 == 1 and self._bounds[at] >> SLOT_AT > slot
 
     def take_around(self, bytes key):
         cdef Span span
         seek(self.table, key)
         cdef uint64_t place = place_sought(self.table)
-        cdef Py_ssize_t at = bisect_right(self._bounds, place)
+        cdef Py_ssize_t at = self._bounds_up_to(place)
         if at % 2:
             return None
         span = span_around(&self.table.root, place)
         return self._take(at, span.first, span.end)
 
     def take_next(self, Py_ssize_t keys):
-        cdef Py_ssize_t at = 2 if self._bounds and self._bounds[0] == 0 else 0
-        first = self._bounds[1] if at else 0
-        end = self._bounds[at] if at < len(self._bounds) else END
-        return self._take(at, first, self.table.advance(first, end, keys))
+        cdef Py_ssize_t at = 2 if self._count and self._bounds[0] == 0 else 0
+        cdef uint64_t first = self._bounds[1] if at else 0
+        return self._take(at, first, self.table.advance(first, self._bounds[at] if at < self._count else END, keys))
+
+    cdef Py_ssize_t _bounds_up_to(self, uint64_t place) noexcept:
+        """Return how many bounds are not above a place: an odd number if it is handed out."""
+        cdef Py_ssize_t low = 0, high = self._count, middle
+        while low < high:
+            middle = (low + high) // 2
+            if self._bounds[middle] <= place:
+                low = middle + 1
+            else:
+                high = middle
+        return low
 
     cdef tuple _take(self, Py_ssize_t at, uint64_t first, uint64_t end):
         """Note the part of a span that lies in the gap before ``_bounds[at]``, and return it."""
-        cdef list bounds = self._bounds
-        cdef bint joins_lower = at > 0 and first <= bounds[at - 1]
-        cdef bint joins_upper = at < len(bounds) and end >= bounds[at]
+        cdef uint64_t* bounds = self._bounds
+        if self._count == self._room:
+            bounds = <uint64_t*>PyMem_RawRealloc(bounds, (2 * self._room + 2) * sizeof(uint64_t))
+            if bounds == NULL:
+                raise MemoryError
+            self._bounds, self._room = bounds, 2 * self._room + 2
+        cdef int joins_lower = at > 0 and first <= bounds[at - 1]
+        cdef int joins_upper = at < self._count and end >= bounds[at]
         if joins_lower:
             first = bounds[at - 1]
         if joins_upper:
             end = bounds[at]
-        bounds[at - joins_lower : at + joins_upper] = ([] if joins_lower else [first]) + ([] if joins_upper else [end])
-        return first, end
+        cdef tuple taken = (first, end)
+        cdef Py_ssize_t rest = at + joins_upper, growth = 2 - 2 * (joins_lower + joins_upper)
+        if growth:
+            memmove(bounds + rest + growth, bounds + rest, (self._count - rest) * sizeof(uint64_t))
+            self._count += growth
+        if not joins_lower:
+            bounds[at] = first
+        if not joins_upper:
+            bounds[rest + growth - 1] = end
+        return taken

@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, cast
 from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.values import FREED_IN_PARTS, STRING_TYPES, StringValue, Value, text_of
 from kvservice.state_machine.snapshot import parts_of
-from kvservice.state_machine.snapshot_slot import InPieces
+from kvservice.state_machine.snapshot_values import InPieces
 from kvservice.structures import Collection, Document, ExpiringHash, Hash, List, Set, SortedSet, Stream
 from kvservice.structures.paging import pages_of
 from kvservice.structures.streams import entries_among, parts_of_id

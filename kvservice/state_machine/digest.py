@@ -20,6 +20,7 @@ from __future__ import annotations
 from binascii import crc32
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import chain
 from math import inf
 from struct import Struct
 from typing import Final, NamedTuple
@@ -65,7 +66,8 @@ LISTS: Final = 1 << 16
 """Within a slot, the rotation is ordered by the upper half of each key's CRC-32. Keys that share it form a list."""
 LIST_PLACES: Final = SLOT_PLACES // LISTS
 LIST_KEYS_MAX: Final = 4096
-"""From feature level 8 on, a database's list with more live keys is skipped. Only keys chosen to collide make one."""
+"""From feature level 8 on, a database's list with more live keys ends the step, and is not hashed.
+Only keys that are chosen to collide make one. It must exceed ``ROTATION_KEYS`` by more than two buckets."""
 BYTEARRAY_CODE: Final = VALUE_TYPES[bytearray].code
 FORMULA: Final = 2
 """Increase it whenever the computation changes: chains of different formulas cannot be compared."""
@@ -253,22 +255,27 @@ class Reading:
         for first, end in ((start * LIST_PLACES, min(end_place, PLACES)), (0, end_place - PLACES)):
             place = first
             while used and place < end:
-                # Whole lists with a few hundred keys. A list that has more comes alone.
-                stop = min([db.table.advance(place, end, ROTATION_KEYS) for db in used])
+                # Whole lists with about half of the keys that are left. A list that has more comes alone.
+                stop = min([db.table.advance(place, end, left // (2 * len(used))) for db in used])
                 stop = max(stop - stop % LIST_PLACES, place + LIST_PLACES)
-                lists: dict[int, list[tuple[int, Found]]] = {}
-                for db in used:
-                    for one in self._live_between(db, place, stop, keys_max):
-                        number = slot_of(one[0]) * LISTS + crc32(one[0]) // LISTS
-                        lists.setdefault(number, []).append((db.index, one))
-                for number in sorted(lists):
-                    for db_index, one in lists[number]:
-                        self._take(db_index, [one])
-                    left -= len(lists[number])
-                    if left <= 0:
-                        return (number + 1) % (PLACES // LIST_PLACES)
+                live = [(db.index, self._live_between(db, place, stop, keys_max)) for db in used]
+                count = sum([len(found) for _db_index, found in live])
+                if count >= left:
+                    return (self._take_lists(live, left, keys_max) + 1) % (SLOTS * LISTS)
+                for db_index, found in live:
+                    self._take(db_index, found)
+                left -= count
                 place = stop
         return end_slot % SLOTS * LISTS
+
+    def _take_lists(self, live: list[tuple[int, list[Found]]], count: int, keys_max: float) -> int:
+        """Hash the first lists among some keys, until they had ``count`` keys; return the number of the last."""
+        numbers = [[slot_of(key) * LISTS + crc32(key) // LISTS for key, _value, _ms in found] for _, found in live]
+        last = sorted(chain.from_iterable(numbers))[count - 1]
+        for (db_index, found), its_numbers in zip(live, numbers, strict=True):
+            if len(found) <= keys_max:
+                self._take(db_index, [one for one, number in zip(found, its_numbers, strict=True) if number <= last])
+        return last
 
     def take_named(self, db_index: int, key: bytes) -> None:
         """Hash one key, or the fact that it does not exist."""
@@ -283,16 +290,14 @@ class Reading:
         return due_ms == 0 or due_ms > self._stamp_ms
 
     def _live_between(self, db: Database, first: int, end: int, keys_max: float) -> list[Found]:
-        """Return the keys of a span that have not expired; none if there are more than ``keys_max``."""
+        """Return the keys of a span that have not expired. Stop early once there are more than ``keys_max``."""
         found: list[Found] = []
-        while first < end:
+        while first < end and len(found) <= keys_max:
             stop = db.table.advance(first, end, ROTATION_KEYS)
             values, times = db.table.entries_in(first, stop)
             for (key, value), due_ms in zip(values.items(), times or [None] * len(values), strict=True):
                 if due_ms is None or self._is_live(due_ms):
                     found.append((key, value, due_ms or 0))
-            if len(found) > keys_max:
-                return []
             first = stop
         return found
 

@@ -21,25 +21,26 @@ Leaves to the caller: ownership and epochs (commands/internal/shard_moves).
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Sequence
-from heapq import merge
 from typing import Any, Final, cast
 
 import msgspec
 
 from kvservice.keyspace.database import Database, TooFewDatabases
-from kvservice.keyspace.pausing import PIECE, each, each_of, paced, pause, pieces
+from kvservice.keyspace.pausing import PIECE, paced, pause, pieces
+from kvservice.keyspace.sliced_sort import sorted_with_pauses
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.snapshot import Part, SnapshotLoader
-from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, PLAIN, InPieces, Other, PieceReader, Plain, has_pieces
+from kvservice.state_machine.snapshot_values import CHUNK_BYTES, PLAIN, InPieces, Other, PieceReader, Plain, has_pieces
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.registry import Record
 from kvservice.state_machine.tables.request_ids import Answer
 from kvservice.state_machine.tables.retries import RetryTable
 from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.versions import VersionTable
+from kvservice.structures.untracked import untracked
 from replication.feature_level import LEVEL_8
 
 LENGTH_BYTES: Final = 8
@@ -80,11 +81,13 @@ def pack(
 
 
 def remove(context: Context, slots: Sequence[int], live: LiveKeys) -> None:
-    """Remove what ``pack`` has packed."""
+    """Remove what ``pack`` has packed. That empties the lists of ``live``, so that they are freed in pieces too."""
     context.request_ids.remove_slots(slots)
     for db, _slot, keys in paced(live):
-        for key in each(keys):
-            db.remove(key)
+        for _ in paced(range(0, len(keys), PIECE)):
+            for key in keys[-PIECE:]:
+                db.remove(key)
+            del keys[-PIECE:]
 
 
 def _frames(
@@ -110,12 +113,14 @@ def _frames(
 
 def _live_keys(db: Database, slot: int) -> list[bytes]:
     """Remove the expired keys of a slot, and return the others. They are sorted, because their order is node-local."""
-    keys = [*each_of(merge(*map(sorted, paced(db.batches(slot)))))]
-    stamp_ms = db.clock.expired_ms
-    expired = [key for key in each(keys) if db.peek(key, stamp_ms) is None] if db.expiry_count else []
-    for key in each(expired):
-        db.reclaim(key)
-    return [key for key in each(keys) if key in db.table] if expired else keys
+    live: list[bytes] = untracked([])
+    stamp_ms, has_times = db.clock.expired_ms, db.table.count_in_slot(slot, True) > 0
+    for key in sorted_with_pauses(db.batches(slot)):
+        if has_times and db.peek(key, stamp_ms) is None:
+            db.reclaim(key)
+        else:
+            live.append(key)
+    return live
 
 
 def _frames_of_slot(db: Database, slot: int, keys: list[bytes], level: int) -> Iterator[Frame]:

@@ -1,13 +1,15 @@
 """Encodes the state as a snapshot while commands keep running, and loads a snapshot.
 
 A walk encodes the keys bucket by bucket (keyspace/key_table), copy-on-write: before a bucket that it has not reached
-changes, it takes a copy (state_machine/snapshot_slot). So the snapshot shows the state at the start of the walk, and
-the first write to a bucket takes a few microseconds longer.
+changes, it is saved. So the snapshot shows the state at the start of the walk, and the first write to a bucket takes
+a few microseconds longer. Short strings and integers are encoded at once, and then need less memory than in the table.
+Other values are copied (state_machine/snapshot_values).
 
 Layout of a chunk: msgpack [parts, answers, end]. A part is [database, slot, {key: int | bytes | nil}, expiries,
 others]: ``expiries`` is nil or one expiry time (ms) or nil for each key in order, ``others`` holds [key, type code,
 frozen value] for each nil. A large collection comes in pieces, each alone in a part: if the part before had the
 same key, the items are appended to that collection. From feature level 4 on, a paged string comes in pieces too.
+A slot can have many parts, and parts come in no order of slots or databases.
 Chunks with answers (the replies stored for request ids, oldest first) follow those with parts.
 ``end`` is nil except in the last chunk, where it is [{database: number of keys}, state of the digest's chain or nil].
 Chunks with records of tables (state_machine/tables/registry) come last and have a fourth element: [[code, record], …].
@@ -33,7 +35,7 @@ from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
 from kvservice.keyspace.values import Value
 from kvservice.state_machine.digest import ChainState
-from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, Other, Plain, SnapshotSlot
+from kvservice.state_machine.snapshot_values import CHUNK_BYTES, Other, Plain, ValueCopies
 from kvservice.state_machine.tables.registry import CLASSES_BY_CODE, Record, StateTables
 from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
 from replication.feature_level import NEWEST_LEVEL
@@ -111,9 +113,15 @@ class SnapshotWalk:
         self._next_record = next(self._records, None)
         self._walks = [(db.index, Walk(db.table)) for db in databases if db.key_count]
         """Those that are not done. Each keeps its table from lazy free if that is flushed."""
-        self._free_lazily = {db.index: db.free_lazily for db in databases}
+        self._exposed = self._walks
+        """Those whose tables can still change. Both lists are replaced, never changed."""
+        self._databases = {db.index: db for db in databases}
+        self._is_saved = bytearray(SLOTS)
+        """1 for the slots that a write has found saved in all databases."""
         self._copied_buckets = 0
-        self._kept: deque[SnapshotSlot] = deque()
+        self._kept: deque[tuple[int, bytes] | ValueCopies] = deque()
+        """What is saved, but in no chunk yet: encoded parts with their numbers of keys, and copies."""
+        self._scratch = bytearray()
         self._key_counts = {index: 0 for index, _walk in self._walks}
         self.is_finished = self.is_abandoned = False
         self.on_many_copied: Callable[[], None] = lambda: None
@@ -124,29 +132,51 @@ class SnapshotWalk:
 
     @property
     def items(self) -> int:
-        """Return how many keys are encoded so far."""
+        """Return how many keys are saved so far."""
         return sum(self._key_counts.values())
 
     def save_before(self, slot: int, key: bytes) -> None:
         """Copy a key and its neighbours unless it is saved already; call it before the key changes. Hot path."""
-        for index, walk in self._walks:
-            if (span := walk.take_around(key)) and self._copy(index, walk.table, *span):
+        if self._is_saved[slot]:
+            return
+        is_saved = True
+        for index, walk in self._exposed:
+            if (span := walk.take_around(key)) and self._save(index, walk.table, *span):
                 self._copied_buckets += 1
-                if self._copied_buckets % MANY_BUCKETS == 0 and len(self._kept) > len(self._walks):
-                    self.on_many_copied()
+                if self._copied_buckets % MANY_BUCKETS == 0:
+                    self._after_many_copied()
+                    if self.is_abandoned:
+                        return
+            is_saved = is_saved and walk.is_done_with(slot)
+        self._is_saved[slot] = is_saved
 
-    def _copy(self, index: int, table: KeyTable, first: int, end: int) -> bool:
-        """Copy the keys of a span that has at most one bucket; return whether there are any."""
-        values, times = table.entries_in(first, end)
+    def _after_many_copied(self) -> None:
+        # A flushed table never changes again, so writes to its successor need not copy it.
+        in_use = {id(db.table) for db in self._databases.values()}
+        self._exposed = [(index, walk) for index, walk in self._exposed if id(walk.table) in in_use]
+        if len(self._kept) > 2 * len(self._walks):
+            self.on_many_copied()
+
+    def _save(self, index: int, table: KeyTable, first: int, end: int) -> bool:
+        """Save the keys of a span that has at most one bucket; return whether there are any."""
+        others: list[Any] = []
+        values, times = table.entries_in(first, end, others)
+        slot = (end - 1) // SLOT_PLACES
         if values:
-            self._kept.append(SnapshotSlot(index, (end - 1) // SLOT_PLACES, values, times, self._level))
-        return bool(values)
+            # ``encode`` would return an object with room to spare.
+            _encoder.encode_into((index, slot, values, times, None), self._scratch)
+            self._kept.append((len(values), bytes(self._scratch)))
+        if others:
+            self._kept.append(ValueCopies(index, slot, others, self._level))
+        count = len(values) + len(others) // 3
+        self._key_counts[index] += count
+        return count > 0
 
     def abandon(self) -> None:
         """Free the old values and keep no more, even within a command. ``next_slice`` then raises MemoryError."""
         self.is_abandoned = True
         self._kept.clear()
-        self._walks = []
+        self._walks = self._exposed = []
 
     def next_slice(self, budget_keys: int) -> bytes | None:
         """Return the next chunk after encoding about ``budget_keys`` keys at most, or None after the last one."""
@@ -158,13 +188,12 @@ class SnapshotWalk:
         parts = 0
         budget = budget_keys
         while budget > 0 and len(chunk) < CHUNK_BYTES:
-            # Copied buckets come first, so that their memory is freed soon.
+            # What writes have saved comes first, so that its memory is freed soon.
             if self._kept:
-                added = self._encode_kept(self._kept[0], budget, chunk)
-                parts += added > 0
-                budget -= added
+                budget -= self._add_part(budget, chunk)
+                parts += 1
             elif self._walks:
-                self._copy_next()
+                self._save_next()
                 budget -= not self._kept
             else:
                 break
@@ -184,14 +213,14 @@ class SnapshotWalk:
         self.digest = (self.digest + int(google_crc32c.value(encoded))) & DIGEST_MASK
         return encoded
 
-    def _copy_next(self) -> None:
-        """Copy the next bucket that no write has copied."""
+    def _save_next(self) -> None:
+        """Save the next bucket that no write has saved."""
         index, walk = self._walks[0]
         if not walk.is_done:
-            self._copy(index, walk.table, *walk.take_next(1))
+            self._save(index, walk.table, *walk.take_next(1))
         if walk.is_done:
-            # A new list, because ``save_before`` may be looping over the old one.
             self._walks = self._walks[1:]
+            self._exposed = [each for each in self._exposed if each[1] is not walk]
 
     def _some_answers(self, budget: int) -> list[Answer]:
         """Return the next answers, once all keys are encoded."""
@@ -214,23 +243,20 @@ class SnapshotWalk:
         encoded[1 : len(ARRAY)] = count.to_bytes(4, "big")
         return bytes(encoded) if count else b""
 
-    def _encode_kept(self, kept: SnapshotSlot, budget: int, chunk: bytearray) -> int:
-        """Encode a copy, or a part of it; return how many keys and elements that were."""
-        if kept.is_small():
-            values, others, continues, elements = kept.values, None, False, len(kept.values)
+    def _add_part(self, budget: int, chunk: bytearray) -> int:
+        """Add the next part of what is saved to a chunk; return how many keys and elements it has."""
+        kept = self._kept[0]
+        if isinstance(kept, tuple):
             self._kept.popleft()
-        else:
-            part = kept.next_part(budget)
-            if part is None:
-                self._kept.popleft()
-                return 0
-            values, others, continues, elements = part
-            self._free_lazily[kept.db](kept.done)
+            chunk += kept[1]
+            return kept[0]
+        values, times, others, elements = kept.next_part(budget)
+        _encoder.encode_into((kept.db, kept.slot, values, times, others), chunk, -1)
+        if kept.done:
+            self._databases[kept.db].free_lazily(kept.done)
             kept.done.clear()
-        expiries = None if continues else kept.times_of(values)
-        _encoder.encode_into((kept.db, kept.slot, values, expiries, others or None), chunk, -1)
-        if not continues:
-            self._key_counts[kept.db] += len(values)
+        if not kept:
+            self._kept.popleft()
         return elements
 
 

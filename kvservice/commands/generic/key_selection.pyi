@@ -1,6 +1,6 @@
 """The loops of SCAN and KEYS over the table."""
 
-from collections.abc import Container
+from collections.abc import Callable, Container
 from typing import Any, final
 
 from kvservice.keyspace.database import Clock
@@ -9,7 +9,10 @@ from kvservice.protocol.glob import Matches
 
 @final
 class Selection:
-    """Collects the unexpired keys of a database that match a pattern and have a type. None stands for all."""
+    """Collects the unexpired keys of a database that match a pattern and have a type. None stands for all.
+
+    With ``expect``, it pauses after each piece of keys, and first calls that with the number of keys so far.
+    """
 
     def __init__(
         self,
@@ -17,15 +20,15 @@ class Selection:
         clock: Clock,
         matches: Matches | None,
         classes: Container[type] | None,
-        pauses: bool,
+        expect: Callable[[int], None] | None,
         /,
     ) -> None: ...
     @property
     def found(self) -> list[Any]:
         """The keys that were selected so far."""
 
-    def take(self, first: int, end: int, /) -> None:
-        """Select in a span of the table's places."""
+    def take(self, first: int, end: int, /) -> int:
+        """Select in a span of the table's places; return how many keys it has, selected or not."""
 
     def scan(self, cursor: int, count: int, end: int, /) -> int:
         """Select among about ``count`` keys from a cursor on, before the slot ``end``; return the next cursor."""

@@ -38,20 +38,29 @@ cdef class Selection:
     cdef Segments _segments
     cdef object _matches  # for any other pattern
     cdef long long _now_ms
-    cdef bint _pauses
-    cdef Py_ssize_t _seen, _matched
+    cdef object _expect
+    cdef Py_ssize_t _seen, _paused_at, _matched
 
-    def __cinit__(self, KeyTable table not None, clock, matches, classes, bint pauses, /):
+    def __cinit__(self, KeyTable table not None, clock, matches, classes, expect, /):
         self.found = []
-        self._table, self._clock, self._now_ms, self._classes, self._pauses = table, clock, clock.now_ms, classes, pauses
+        self._table, self._clock, self._now_ms = table, clock, clock.now_ms
+        self._classes, self._expect = classes, expect
         if type(matches) is Segments:
             self._segments = matches
         else:
             self._matches = matches
 
     def take(self, uint64_t first, uint64_t end, /):
-        """Select in a span of the table's places."""
-        self._take_span(first, end)
+        """Select in a span of the table's places; return how many keys it has."""
+        cdef Entry[BUCKET_CAPACITY] entries
+        cdef Span span = Span(first, end)
+        cdef Py_ssize_t count = 0, found = self._table.read_bucket(&span, entries)
+        while found >= 0:
+            self._take_all(entries, found)
+            count += found
+            span.first, span.end = span.end, end
+            found = self._table.read_bucket(&span, entries)
+        return count
 
     def scan(self, uint64_t cursor, Py_ssize_t count, uint64_t end, /):
         """Select among about ``count`` keys from a cursor on, before the slot ``end``; return the next cursor."""
@@ -81,16 +90,6 @@ cdef class Selection:
             slot += 1
         return end % SLOTS << POSITION_BITS
 
-    cdef int _take_span(self, uint64_t first, uint64_t end) except -1:
-        cdef Entry[BUCKET_CAPACITY] entries
-        cdef Span span = Span(first, end)
-        cdef Py_ssize_t found = self._table.read_bucket(&span, entries)
-        while found >= 0:
-            self._take_all(entries, found)
-            span.first, span.end = span.end, end
-            found = self._table.read_bucket(&span, entries)
-        return 0
-
     cdef long long _take_page(self, uint64_t slot, uint64_t first, Py_ssize_t* count) except -1:
         """Select among ``count`` keys of a slot from a position on; return the next position, or 0 if none is left."""
         cdef Entry[BUCKET_CAPACITY] entries
@@ -110,7 +109,8 @@ cdef class Selection:
                         self._end_bucket(found)
                         return group << DROPPED_CRC_BITS
                     last_group = group
-                    count[0] -= self._take(&entries[ordered[at] & ((1 << NUMBER_BITS) - 1)])
+                    count[0] -= 1
+                    self._take(&entries[ordered[at] & ((1 << NUMBER_BITS) - 1)])
             self._end_bucket(found)
             span.first, span.end = span.end, end
             found = self._table.read_bucket(&span, entries)
@@ -122,18 +122,18 @@ cdef class Selection:
             self._take(entries + at)
         return self._end_bucket(found)
 
-    cdef bint _take(self, const Entry* entry) except -1:
-        """Select a key, unless its type or a simple pattern rules it out; return whether it is live."""
+    cdef int _take(self, const Entry* entry) except -1:
+        """Select a key, unless it has expired, or its type or a simple pattern rules it out."""
         if INT64_MIN < entry.expiry_ms <= self._now_ms and self._clock.is_expired(entry.expiry_ms):
-            return False
+            return 0
         if self._segments is not None and not self._segments.match(<unsigned char*>entry.key.start, entry.key.size):
-            return True
+            return 0
         if self._classes is None or (bytes if entry.value == NULL else type(<object>entry.value)) in self._classes:
             if entry.long_key != NULL:
                 self.found.append(<object>entry.long_key)
             else:
                 self.found.append(PyBytes_FromStringAndSize(entry.key.start, entry.key.size))
-        return True
+        return 0
 
     cdef int _end_bucket(self, Py_ssize_t keys) except -1:
         """Do what may pause, now that the entries of a bucket are no longer needed."""
@@ -141,7 +141,8 @@ cdef class Selection:
             self.found[self._matched :] = list(filter(self._matches, self.found[self._matched :]))
             self._matched = len(self.found)
         self._seen += keys
-        if self._seen >= PIECE and self._pauses:
-            self._seen = 0
+        if self._seen >= self._paused_at + PIECE and self._expect is not None:
+            self._paused_at = self._seen
+            self._expect(self._seen)
             pausing.pause()
         return 0

@@ -6,7 +6,7 @@ found when the scan passes its position, whatever other keys are added or remove
 
 Guarantees: SCAN returns every key that exists from the start of an iteration to its end. A call returns about COUNT
 keys before filtering. Keys whose positions differ only in the low 10 bits come together, as the table does not
-order them.
+order them. A call pauses if a client has made many such keys.
 Leaves to the caller: nothing; any client may use a cursor at any time.
 Reference: the Redis command pages of SCAN and KEYS.
 """
@@ -14,7 +14,7 @@ Reference: the Redis command pages of SCAN and KEYS.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
@@ -22,7 +22,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.generic.key_selection import Selection
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.key_table import PLACES
+from kvservice.keyspace.key_table import PLACES, SLOT_PLACES
 from kvservice.keyspace.key_table import Walk as TableWalk
 from kvservice.keyspace.slots import SLOTS, key_in_slot
 from kvservice.keyspace.value_types import VALUE_TYPES
@@ -38,6 +38,9 @@ SCAN_OWNED: Final = b"REDAN.SCAN"
 AT_ONCE_KEYS: Final = 5_000
 """Up to this many keys are read without a pause: a few ms with the slowest patterns."""
 POSITION_BITS: Final = 32
+GROUP_BITS: Final = 10
+GROUP_PLACES: Final = SLOT_PLACES >> POSITION_BITS - GROUP_BITS
+"""The places in the table of the keys whose positions differ only in the low ``GROUP_BITS``."""
 COUNT_DEFAULT: Final = 10
 CURSOR_MAX: Final = (1 << 64) - 1
 CURSOR_FORM: Final = re.compile(rb"[+-]?[0-9]+")
@@ -82,10 +85,12 @@ def options_of(args: Args, start: int, *, has_type: bool = True) -> tuple[int, b
     return count, pattern, type_name
 
 
-def _selection(db: Database, pattern: bytes | None, type_name: bytes | None = None) -> Selection:
+def _selection(
+    db: Database, pattern: bytes | None, type_name: bytes | None, expect: Callable[[int], None] | None
+) -> Selection:
     matches = None if pattern is None or pattern == b"*" else matcher(pattern)
     classes = None if type_name is None else CLASSES_BY_TYPE.get(type_name, ())
-    return Selection(db.table, db.clock, matches, classes, True)
+    return Selection(db.table, db.clock, matches, classes, expect)
 
 
 def begin_keys(ctx: Context, args: Args) -> Walk | None:
@@ -107,7 +112,7 @@ def keys(ctx: Context, args: Args) -> Reply:
     if is_literal(pattern):
         return [pattern] if db.get(pattern) is not None else []
     ctx.expect(db.key_count)
-    selection = _selection(db, pattern)
+    selection = _selection(db, pattern, None, ctx.expect)
     selection.take(0, PLACES)
     return selection.found
 
@@ -149,7 +154,7 @@ def _scan(ctx: Context, args: Args, end: int, count_max: int) -> Reply:
     count = min(count, count_max)
     if count > AT_ONCE_KEYS:
         ctx.expect(min(count, db.key_count))
-    selection = _selection(db, pattern, type_name)
+    selection = _selection(db, pattern, type_name, ctx.expect)
     return [b"%d" % selection.scan(cursor, count, end), selection.found]
 
 
@@ -160,7 +165,7 @@ class Listing:
         ctx.db.require_logged_expiries()
         self._walk = TableWalk(ctx.db.table)
         matches = None if pattern == b"*" else matcher(pattern)
-        self._selection = Selection(ctx.db.table, ctx.clock.copy(), matches, None, False)
+        self._selection = Selection(ctx.db.table, ctx.clock.copy(), matches, None, None)
         untracked(self._selection.found)
         self.used: Sequence[bytes] = ()
 
@@ -181,14 +186,15 @@ class Listing:
 
 
 class LongScan:
-    """SCAN with a large COUNT, run as a series of smaller pages."""
+    """SCAN with a large COUNT, in steps."""
 
     def __init__(self, ctx: Context, args: Args) -> None:
-        self._cursor = parse_cursor(args[1])
+        self._place = min(PLACES, (parse_cursor(args[1]) >> GROUP_BITS) * GROUP_PLACES)
+        self._end = PLACES
         ctx.db.require_logged_expiries()
         self._db = ctx.db
         self._left, self._pattern, self._type_name = options_of(args, 2)
-        self._found: list[Reply] = []
+        self._found: list[Reply] = untracked([])
         self.used: Sequence[bytes] = ()
 
     def save_before(self, _slot: int, _key: bytes) -> None:
@@ -196,13 +202,16 @@ class LongScan:
 
     def step(self, budget_keys: int) -> bool:
         """Scan the next keys."""
-        count = min(self._left, budget_keys)
-        selection = _selection(self._db, self._pattern, self._type_name)
-        self._cursor = selection.scan(self._cursor, count, SLOTS)
+        count = min(self._left, budget_keys) if self._left > 0 else budget_keys
+        first, self._place = self._place, self._db.table.advance(self._place, self._end, count)
+        selection = _selection(self._db, self._pattern, self._type_name, None)
+        self._left -= selection.take(first, self._place)
         self._found += selection.found
-        self._left -= count
-        return self._left <= 0 or self._cursor == 0
+        if self._left <= 0:
+            # No cursor can point into a group.
+            self._end = min(self._end, self._place + -self._place % GROUP_PLACES)
+        return self._place == self._end
 
     def reply(self) -> Reply:
         """Return the next cursor and the keys."""
-        return [b"%d" % self._cursor, self._found]
+        return [b"%d" % (self._end % PLACES // GROUP_PLACES << GROUP_BITS), list(self._found)]

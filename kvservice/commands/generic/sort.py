@@ -22,12 +22,12 @@ from kvservice.commands.base.collections import dropped
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.list_encodings import settle
 from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of, spans, texts_of
-from kvservice.commands.base.sliced_sort import Merger
 from kvservice.commands.generic.sort_weights import weights_of
 from kvservice.errors import NotWithShards, RequestError, WrongType
 from kvservice.keyspace.events import LIST
 from kvservice.keyspace.live_fields import live_fields
 from kvservice.keyspace.pausing import paced
+from kvservice.keyspace.sliced_sort import Merger
 from kvservice.keyspace.values import STRING_TYPES, Value, text_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, KeysAnywhere, SizeOf

@@ -18,7 +18,6 @@ from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.collections import read
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of
-from kvservice.commands.base.sliced_sort import Merger
 from kvservice.commands.geo.exact import EXACT
 from kvservice.commands.geo.places import DISTANCE_SCALE, distance_reply, place_in, position_reply, unit_in
 from kvservice.commands.geo.shapes import Shape, box, circle
@@ -27,6 +26,7 @@ from kvservice.commands.sorted_sets.scores import score_of as number_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.globe import found_in, place_of, ranges_around
 from kvservice.keyspace.pausing import paced
+from kvservice.keyspace.sliced_sort import Merger
 from kvservice.protocol.long_reply import Pieces
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, Handler, KeysAfter

@@ -24,10 +24,10 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.base.sliced_sort import sorted_with_pauses
 from kvservice.commands.hashes.expired_fields import remove_expired_fields
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.pausing import PIECE, each, each_of, paced
+from kvservice.keyspace.pausing import PIECE, each, paced
+from kvservice.keyspace.sliced_sort import sorted_with_pauses
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args, no_keys
 from kvservice.state_machine.context import Context
@@ -82,9 +82,10 @@ def _back(ctx: Context, args: Args) -> Reply:
 def _remove_expired_keys(db: Database) -> None:
     if not db.expiry_count:
         return
-    expired = [key for keys in paced(db.batches()) for key in keys if db.peek(key, db.clock.expired_ms) is None]
+    expired_ms = db.clock.expired_ms
+    expired = ([key for key in keys if db.peek(key, expired_ms) is None] for keys in db.batches())
     # Nodes differ in which expired keys they still store, but must send the events of the others in one order.
-    for key in each_of(sorted_with_pauses(expired)):
+    for key in sorted_with_pauses(expired):
         db.reclaim(key)
 
 

@@ -6,10 +6,10 @@ Leaves to the caller: checking the arguments (node/commands/cluster).
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.keyspace.pausing import paced
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
@@ -32,6 +32,13 @@ def count_in_slot(ctx: Context, args: Args) -> Reply:
 @command.internal(KEYS_IN_SLOT, 3, "readonly")
 def keys_in_slot(ctx: Context, args: Args) -> Reply:
     """Return up to a given number of unexpired keys of a slot."""
-    db, slot = ctx.db, int(args[1])
-    live = (key for keys in db.batches(slot) for key in keys if db.get(key) is not None)
-    return list(islice(live, int(args[2])))
+    db, wanted, seen = ctx.db, int(args[2]), 0
+    live: list[bytes] = []
+    for keys in paced(db.batches(int(args[1]))):
+        if len(live) >= wanted:
+            break
+        seen += len(keys)
+        ctx.expect(seen)
+        live += db.live_among(keys)
+    del live[wanted:]
+    return live

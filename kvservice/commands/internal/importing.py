@@ -17,7 +17,6 @@ Leaves to the caller: sending the pieces of a key in order, each once.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import chain, islice
 from typing import Any, Final
 
 from kvservice.commands.base.absolute_times import check_import
@@ -26,7 +25,6 @@ from kvservice.commands.base.collections import closed, dropped, opened
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import adding
 from kvservice.commands.base.nested import Variants, transaction_fields
-from kvservice.commands.base.sliced_sort import sorted_with_pauses
 from kvservice.commands.generic.dump import BAD_FORMAT
 from kvservice.commands.internal import transactions
 from kvservice.commands.internal.held_deadlines import (
@@ -41,7 +39,8 @@ from kvservice.commands.internal.held_deadlines import (
 from kvservice.errors import PlanRefused, RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import GENERIC
-from kvservice.keyspace.pausing import paced, pieces
+from kvservice.keyspace.pausing import pieces
+from kvservice.keyspace.sliced_sort import sorted_with_pauses
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.values import Value, compact
 from kvservice.protocol.reply import Reply
@@ -319,24 +318,26 @@ def release(ctx: Context, args: Args) -> Reply:
 
 
 def _release_keys(ctx: Context, slot: int, budget: int) -> int:
-    """Release up to ``budget`` expiry times of keys in a slot; return how many were held."""
-    db = ctx.db
-    times = ((key, db.table.time_of(key)) for keys in paced(db.batches(slot)) for key in keys)
-    found = [(key, due) for key, due in times if 0 <= due - HOLD_MS < HELD_SPAN_MS]
-    # All nodes must change the keys in the same order, whatever the order of their tables.
-    for key, held_ms in islice(sorted_with_pauses(found), budget):
+    """Release up to ``budget`` expiry times of keys in a slot; return how many, or more than that if some are left."""
+    db, count = ctx.db, 0
+    held = ([key for key in keys if 0 <= db.table.time_of(key) - HOLD_MS < HELD_SPAN_MS] for keys in db.batches(slot))
+    for key in sorted_with_pauses(held):
+        count += 1
+        if count > budget:
+            break
+        held_ms = db.table.time_of(key)
         if ctx.clock.is_due(held_ms - HOLD_MS):
             dropped(ctx, key)
         else:
             db.postpone(key, held_ms, held_ms - HOLD_MS)
-    return len(found)
+    return count
 
 
 def _release_fields(ctx: Context, slot: int, budget: int) -> int:
     """Release up to ``budget`` deadlines of fields in a slot; return how many, or more than that if some are left."""
     db, count = ctx.db, 0
-    stored = chain.from_iterable(paced(db.batches(slot)))
-    for key in sorted_with_pauses([key for key in stored if type(db.table.object_at(key)) is ExpiringHash]):
+    hashes = ([key for key in keys if type(db.table.object_at(key)) is ExpiringHash] for keys in db.batches(slot))
+    for key in sorted_with_pauses(hashes):
         # A key that has expired is still stored on some nodes.
         value = db.get(key)
         if isinstance(value, ExpiringHash) and (ranks := held_ranks(value)):

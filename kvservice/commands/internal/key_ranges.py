@@ -18,6 +18,7 @@ Leaves to the caller: delaying a REDAN.RANGE until the keys are sorted (dispatch
 from __future__ import annotations
 
 from heapq import nsmallest
+from itertools import chain
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
@@ -25,7 +26,7 @@ from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.generic.keys import delete
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.pausing import each_of, paced
+from kvservice.keyspace.pausing import paced, pieces
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.reply import OK, Reply
@@ -142,13 +143,13 @@ def delete_range(context: Context, args: Args) -> Reply:
 
 def first_live(db: Database, first: bytes, end: bytes | None, count: int) -> list[bytes]:
     """Return the first ``count`` unexpired keys of a range, sorted. For use while an entry is applied."""
-    order = db.in_order(ALL if db.key_count <= AT_ONCE_KEYS else db.key_count // ORDERED_SHARE)
+    order = db.in_order(ALL if db.key_count <= AT_ONCE_KEYS else 0)
+    for piece in pieces(range(db.key_count // ORDERED_SHARE)) if order is None else ():
+        order = db.in_order(len(piece))
     if order is None:
         # The index is not ready, and the entry cannot wait for it: a full scan finds the same keys.
-        found: list[bytes] = []
-        for keys in paced(db.batches()):
-            found += db.live_among([key for key in keys if first <= key and (end is None or key < end)])
-        return nsmallest(count, each_of(found))
+        inside = ([key for key in keys if first <= key and (end is None or key < end)] for keys in paced(db.batches()))
+        return nsmallest(count, chain.from_iterable(map(db.live_among, inside)))
     live: list[bytes] = []
     while len(live) < count:
         some = order.from_first(first, end, count)

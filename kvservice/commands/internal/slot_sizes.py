@@ -23,7 +23,7 @@ SIZES: Final = b"REDAN.SHARD.SIZES"
 KEYS_MAX: Final = 4_000
 SLOTS_MAX: Final = 2_048
 """A call ends with the slot that reaches one of these limits: after about a millisecond."""
-MEASURED_KEYS_MAX: Final = 20_000
+MEASURED_KEYS_MAX: Final = 2_000
 """The size of a slot with more keys is estimated from so many."""
 
 command = CommandGroup()

@@ -20,7 +20,7 @@ from kvservice.keyspace.value_types import content_of, type_of
 from kvservice.node.commands.memory import key_bytes
 from kvservice.state_machine.same_keys import have_same
 from kvservice.state_machine.snapshot import SnapshotDataDamaged, SnapshotLoader, SnapshotWalk
-from kvservice.state_machine.snapshot_slot import CHUNK_BYTES
+from kvservice.state_machine.snapshot_values import CHUNK_BYTES
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from kvservice.structures import LARGE_BYTES, Collection, Hash, List, Set, SortedSet, Stream

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import random
+from binascii import crc32
 from collections.abc import Callable
 
 import pytest
 
-from kvservice.keyspace import database, large_slots
-from kvservice.keyspace.database import Database
+from kvservice.keyspace import key_table
+from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.keyspace.slots import SLOTS
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine import digest
 from kvservice.state_machine.machine import Machine
+from replication.feature_level import LEVEL_8
+from tests.harness.colliding_keys import colliding_key
 from tests.harness.sizes import sized
 
 DATABASES = 4
@@ -91,9 +94,8 @@ def some_commands(rng: random.Random) -> list[list[bytes]]:
 @pytest.fixture
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     """Lower the limits, so that a few dozen keys make a large slot and a step of the scan can end inside a slot."""
-    monkeypatch.setattr(large_slots, "LARGE_SLOT_KEYS", 30)
-    monkeypatch.setattr(database, "LARGE_SLOT_KEYS", 30)
-    monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 10)
+    monkeypatch.setattr(key_table, "BUCKET_KEYS_MAX", 4)
+    monkeypatch.setattr(key_table, "CHILDREN_MAX", 4)
     monkeypatch.setattr(digest, "ROTATION_KEYS", 7)
     monkeypatch.setattr(digest, "ROTATION_SLOTS", SLOTS)
     monkeypatch.setattr(digest, "ROTATION_ENTRIES", 3)
@@ -126,11 +128,11 @@ def test_data_checksum_is_equal_on_leader_follower_and_node_restored_from_snapsh
 
 
 def other_value(db: Database, key: bytes) -> None:
-    db.values[slot_of(key)][key] = b"other"
+    db.table.put(key, b"other")
 
 
 def other_type(db: Database, key: bytes) -> None:
-    db.values[slot_of(key)][key] = bytearray(b"value")
+    db.table.put(key, bytearray(b"value"))
 
 
 def other_deadline(db: Database, key: bytes) -> None:
@@ -291,3 +293,41 @@ def test_data_checksum_reads_limited_number_of_keys_at_a_time(monkeypatch: pytes
         taken.clear()
         replica.apply(1 + second, START_MS + second * 10_000, b"")
         assert sum(taken) <= digest.ROTATION_KEYS + 8
+
+
+def varied_databases() -> list[Database]:
+    """Return sparse slots, large ones and colliding keys, some of which have expired by ``START_MS``."""
+    databases = [Database(index, Clock()) for index in range(3)]
+    keys = [b"key:%d" % number for number in range(3000)] + [b"{%d}%d" % (number % 3, number) for number in range(3000)]
+    keys += [colliding_key(number) for number in range(digest.LIST_KEYS_MAX + 1500)]
+    for number, key in enumerate(keys):
+        for db in databases[: 1 + (number % 5 == 0) + (number % 50 == 0)]:
+            db.set(key, number if number % 2 else b"text %d" % number)
+            if number % 4 == 0:
+                db.set_expiry(key, START_MS + number % 3)
+    return databases
+
+
+def rotation_of(databases: list[Database], level: int) -> tuple[int, int]:
+    """Return the position and a checksum of all results after more than one rotation."""
+    position, results = 0, []
+    for index in range(100):
+        reading = digest.Reading(databases, START_MS, index)
+        position = reading.rotate(position, level)
+        results.append((position, reading.total & digest.MASK))
+    return position, crc32(repr(results).encode())
+
+
+ROTATION_OF_0_6_0 = (370238182, 372033156)
+
+
+@pytest.mark.parametrize("bucket_keys", [2, 7, 128])
+def test_rotation_of_data_checksum_is_that_of_the_release_and_does_not_depend_on_buckets(
+    bucket_keys: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    usual = varied_databases()
+    monkeypatch.setattr(key_table, "BUCKET_KEYS_MAX", bucket_keys)
+    databases = varied_databases()
+    expire_slice(databases, START_MS, 500)
+    assert rotation_of(databases, LEVEL_8 - 1) == ROTATION_OF_0_6_0
+    assert rotation_of(databases, LEVEL_8) == rotation_of(usual, LEVEL_8) != ROTATION_OF_0_6_0

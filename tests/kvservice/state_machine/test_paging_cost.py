@@ -16,7 +16,7 @@ from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine import debug_digest, parcels
 from kvservice.state_machine.behaviour_levels import HELD_EXPIRY_IS_RELEASED_BY_SLOT
-from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, SnapshotSlot
+from kvservice.state_machine.snapshot_values import CHUNK_BYTES, ValueCopies
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.structures import COLLECTIONS, List, paging, streams
 from replication.feature_level import NEWEST_LEVEL
@@ -47,8 +47,10 @@ def value_of(shape: str, count: int):
 
 
 def snapshot(value, elements_max: int = PAGE):
-    slot = SnapshotSlot(0, 0, {b"k": value}, None, NEWEST_LEVEL)
-    return [part.others[0][2][1] for part in iter(lambda: slot.next_part(elements_max), None)]
+    copies, pieces = ValueCopies(0, 0, [b"k", value, None], NEWEST_LEVEL), []
+    while copies:
+        pieces.append(copies.next_part(elements_max).others[0][2][1])
+    return pieces
 
 
 READERS = {

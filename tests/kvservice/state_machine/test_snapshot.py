@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import tracemalloc
 from collections.abc import Callable
 from typing import Any
 
@@ -11,15 +12,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvservice.keyspace.database import NO_EXPIRY_TIMES, NO_VALUES, Clock, Database, TooFewDatabases
+from kvservice.keyspace.database import Clock, Database, TooFewDatabases
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.large_slots import WALKED_KEYS_MIN
+from kvservice.keyspace.key_table import BUCKET_KEYS_MAX, PLACES
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import VALUE_TYPES, VALUE_TYPES_BY_CODE, ValueType, register
 from kvservice.keyspace.values import Value
 from kvservice.state_machine.digest import ChainState
-from kvservice.state_machine.snapshot import SnapshotDataDamaged, SnapshotLoader, SnapshotWalk
-from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, SLOT_KEYS_MAX
+from kvservice.state_machine.same_keys import have_same
+from kvservice.state_machine.snapshot import MANY_BUCKETS, SnapshotDataDamaged, SnapshotLoader, SnapshotWalk
+from kvservice.state_machine.snapshot_values import CHUNK_BYTES
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
 from tests.harness.inprocess import DATABASES, InProcess
@@ -31,11 +33,11 @@ State = list[list[tuple[bytes, type, Any, int | None]]]
 
 
 def state_of(databases: list[Database]) -> State:
-    """Return everything that commands can observe, in the order of the slots."""
+    """Return everything that commands can observe, in the order of the names."""
     return [
         [
             (key, type(value), bytes(value) if isinstance(value, bytearray) else value, db.expiry_of(key))
-            for key, value in db.items()
+            for key, value in sorted(db.items())
         ]
         for db in databases
     ]
@@ -86,7 +88,7 @@ def test_snapshot_of_empty_keyspace_is_one_chunk(ours: InProcess) -> None:
     assert state_of(loaded(chunks, ours.clock)) == [[]] * DATABASES
 
 
-def test_snapshot_round_trip_preserves_values_types_ttls_order_and_counters(ours: InProcess) -> None:
+def test_snapshot_round_trip_preserves_values_types_ttls_and_counters(ours: InProcess) -> None:
     some_keys(ours)
     walk = SnapshotWalk(ours.databases)
     databases = loaded(chunks_of(walk), ours.clock)
@@ -106,15 +108,65 @@ def test_keys_loaded_from_snapshot_are_actively_expired(ours: InProcess) -> None
     assert ours.say("EXISTS dead soon later") == 1
 
 
-@pytest.mark.parametrize(("keys", "ordered"), [(WALKED_KEYS_MIN - 1, list), (10_000, sorted)])
-def test_snapshot_splits_large_slot_into_chunks_and_keeps_key_order_unless_it_is_walked(
-    ours: InProcess, keys: int, ordered: Any
-) -> None:
-    for number in range(keys):
+def test_snapshot_splits_large_slot_into_chunks(ours: InProcess) -> None:
+    for number in range(10_000):
         ours.run(b"SET", b"{tag}%d" % number, b"%d" % number, b"PX", b"%d" % (1000 + number))
     chunks = chunks_of(SnapshotWalk(ours.databases), 500)
     assert len(chunks) > 15
-    assert [*map(ordered, state_of(loaded(chunks, ours.clock)))] == [*map(ordered, state_of(ours.databases))]
+    assert state_of(loaded(chunks, ours.clock)) == state_of(ours.databases)
+
+
+@pytest.mark.parametrize("budget", [1, 7, 1000])
+def test_snapshot_keeps_each_expiry_time_with_its_key_in_a_bucket_of_mixed_values(ours: InProcess, budget: int) -> None:
+    items = [b"%0100d" % number for number in range(1000)]
+    kinds = (
+        [b"SET", b"1"],
+        [b"SET", bytes(300)],
+        [b"HSET", b"f", b"v"],
+        [b"RPUSH", *items],
+        [b"SET", bytes(99_000)],
+    )
+    for number in range(60):
+        key = b"{t}%d" % number + bytes(300) * (number % 7 == 0)
+        name, *rest = kinds[number % len(kinds)]
+        ours.run(name, key, *rest)
+        if number % 3:
+            ours.run(b"EXPIRE", key, b"%d" % (100 + number))
+    db = ours.databases[0]
+    copy = loaded(chunks_of(SnapshotWalk(ours.databases), budget), ours.clock)[0]
+    assert copy.key_count == 60
+    assert have_same(db, copy, 0, PLACES, 0)
+
+
+def growth_by_writes(walk: SnapshotWalk, keys: list[bytes]) -> int:
+    """Return how many bytes a walk allocates when all of some keys are about to change."""
+    tracemalloc.start()
+    try:
+        for key in keys:
+            walk.save_before(slot_of(key), key)
+        return tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("line", ["SET {} 1", "SET {} 1 EX 100", "SET {} " + "x" * 64, "SET {} " + "x" * 400])
+def test_writes_during_snapshot_make_it_keep_less_than_the_keys_take(ours: InProcess, line: str) -> None:
+    keys = [b"{%d}key:%08d" % (number % 100, number) for number in range(6000)]
+    for key in keys:
+        ours.say(line.format(key.decode()))
+    assert growth_by_writes(SnapshotWalk(ours.databases), keys) < ours.databases[0].bytes_used
+
+
+def test_writes_after_a_flush_do_not_make_snapshot_copy_the_flushed_keys(ours: InProcess) -> None:
+    keys = [b"key:%d" % number for number in range(5000)]
+    for key in keys:
+        ours.run(b"SET", key, b"1")
+    expected, walk = state_of(ours.databases), SnapshotWalk(ours.databases)
+    ours.say("FLUSHALL")
+    for key in keys:
+        write(ours, walk, f"SET {key.decode()} 2")
+    assert walk.items < 2 * MANY_BUCKETS
+    assert state_of(loaded(chunks_of(walk), ours.clock)) == expected
 
 
 def test_snapshot_chunk_size_is_limited_in_bytes(ours: InProcess) -> None:
@@ -165,8 +217,6 @@ def test_writes_during_snapshot_do_not_change_its_content(
                 ours.pass_ms(2)
             elif line == "housekeep":
                 expire_slice(ours.databases, ours.clock.stamp_ms, 5)
-                for db in ours.databases:
-                    replace_dicts(db)
             else:
                 write(ours, walk, line.format(a=names[a].decode(), b=names[b].decode()))
 
@@ -196,14 +246,6 @@ def test_string_loaded_from_snapshot_keeps_raw_encoding_and_can_be_appended_to(o
     assert ours.say("APPEND a 4") == 4
 
 
-def replace_dicts(db: Database) -> None:
-    """Do to all slots what keyspace/memory does to those that are mostly empty."""
-    if db.values is not NO_VALUES:
-        db.values[:] = [dict(values) for values in db.values]
-    if db.expires is not NO_EXPIRY_TIMES:
-        db.expires[:] = [deadlines.copy() if deadlines else None for deadlines in db.expires]
-
-
 class Hash(dict[bytes, bytes]):
     """Stands for a data type to come."""
 
@@ -215,9 +257,7 @@ def test_snapshot_supports_new_data_type_once_it_is_registered(ours: InProcess) 
     try:
         fields = Hash({b"name": b"Ada", b"born": b"1815"})
         value: Value = fields  # type: ignore[assignment]
-        ours.context.db.values = [{} for _ in ours.context.db.values]
-        ours.context.db.values[slot_of(b"h")][b"h"] = value
-        ours.context.db.key_count = 1
+        ours.context.db.set(b"h", value)
         walk = SnapshotWalk(ours.databases)
         walk.save_before(slot_of(b"h"), b"h")
         fields[b"late"] = b"1"
@@ -237,6 +277,10 @@ def test_snapshot_loader_rejects_truncated_and_malformed_chunks(ours: InProcess)
     for wrong in (
         msgspec.msgpack.encode([[[0, 16384, {}, None, None]], None]),
         msgspec.msgpack.encode([[[0, 1, {b"a": None}, None, [[b"a", 99, b""]]]], None]),
+        msgspec.msgpack.encode([[[0, 1, {b"a": None}, None, None]], None]),
+        msgspec.msgpack.encode([[[0, 1, {b"a": 1, b"b": 2}, [5], None]], None]),
+        msgspec.msgpack.encode([[[0, 1, {b"a": 1}, [1 << 63], None]], None]),
+        msgspec.msgpack.encode([[[0, 1, {b"a": 1}, None, None]] * 2, None]),
         msgspec.msgpack.encode([[], {0: 1}]),
         msgspec.msgpack.encode([[], [], [{0: 1}, None]]),
         msgspec.msgpack.encode([[], [[b"a", b"", b""]] * 2, None]),
@@ -342,14 +386,14 @@ def test_work_per_snapshot_step_is_independent_of_key_count(count: int, ours: In
     db, budget_keys = ours.databases[0], 1_000
     for number in range(count):
         db.set(b"key:%012d" % number, bytes(64))
-    for number in range(SLOT_KEYS_MAX + 2 * budget_keys):
+    for number in range(3 * budget_keys):
         db.set(b"{tag}%d" % number, b"1")
     walk = SnapshotWalk(ours.databases)
     for _ in range(STEPS_MAX):
         items = walk.items
-        # Fifteen steps for each slot that is passed, and some for a key; a slot may bring a few keys too many.
-        assert steps_of(lambda: walk.next_slice(budget_keys)) < 30 * budget_keys
-        assert walk.items - items <= budget_keys + 100
+        # A bucket takes the same steps for any number of keys, and may bring some keys too many.
+        assert steps_of(lambda: walk.next_slice(budget_keys)) < 40 * budget_keys
+        assert walk.items - items <= budget_keys + BUCKET_KEYS_MAX
         if walk.is_finished:
             break
     assert walk.items == db.key_count

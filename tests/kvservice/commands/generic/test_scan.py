@@ -9,9 +9,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kvservice.commands.generic.scan import LongScan
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import Reply
+from tests.harness.colliding_keys import colliding_key
 from tests.harness.inprocess import InProcess
 from tests.harness.sizes import examples
 from tests.harness.work import steps_of
@@ -66,19 +68,45 @@ def test_scan_returns_as_many_keys_per_page_as_count_option_asks_for(ours: InPro
     assert set(sizes) == {25}
 
 
-def colliding_names() -> list[bytes]:
-    """Return two names with one slot and one CRC-32: they differ by the CRC's own polynomial."""
-    generator = f"{(1 << 32) | 0x04C11DB7:033b}".ljust(72, "0")
-    difference = bytes(int(generator[start : start + 8][::-1], 2) for start in range(0, 72, 8))
-    return [b"{t}" + bytes(9), b"{t}" + difference]
-
-
-def test_scan_returns_both_keys_with_colliding_hashes(ours: InProcess) -> None:
-    pair = colliding_names()
-    assert len({crc32(key) for key in pair}) == len({slot_of(key) for key in pair}) == 1
-    for key in pair:
+def test_scan_returns_all_keys_with_colliding_hashes_in_one_page(ours: InProcess) -> None:
+    keys = [*map(colliding_key, range(1000))]
+    assert len({crc32(key) for key in keys}) == len({slot_of(key) for key in keys}) == 1
+    for key in keys:
         ours.run(b"SET", key, b"1")
-    assert sorted(scanned(ours, b"COUNT", b"1")) == sorted(pair)
+    assert sorted(page(ours.say("SCAN 0 COUNT 1"))[1]) == sorted(keys)
+
+
+def position_of(key: bytes) -> int:
+    return slot_of(key) << 32 | crc32(key)
+
+
+@pytest.mark.parametrize("in_one_slot", [False, True])
+def test_scan_cursor_is_the_lowest_position_that_is_left_as_in_all_releases(ours: InProcess, in_one_slot: bool) -> None:
+    keys = [*(name(number, in_one_slot) for number in range(1000)), *map(colliding_key, range(200))]
+    for key in keys:
+        ours.run(b"SET", key, b"1")
+    positions = {key: position_of(key) for key in keys}
+    # A release answers the position after its last key, which this version never does.
+    for first in {position + more for position in [*positions.values()][::20] for more in (0, 1)}:
+        cursor, found = page(ours.run(b"SCAN", b"%d" % first))
+        end = int(cursor) or 1 << 64
+        assert sorted(found) == sorted(key for key in keys if first <= positions[key] < end)
+
+
+@pytest.mark.parametrize("count", [1, 90, 400, 5000])
+def test_scan_in_steps_returns_each_key_once(ours: InProcess, count: int) -> None:
+    keys = [*(name(number, number % 2 == 0) for number in range(2000)), *map(colliding_key, range(1000))]
+    for key in keys:
+        ours.run(b"SET", key, b"1")
+    cursor, found = b"0", list[bytes]()
+    while cursor != b"0" or not found:
+        scan = LongScan(ours.context, [b"SCAN", cursor, b"COUNT", b"%d" % count])
+        while not scan.step(50):
+            pass
+        cursor, some = page(scan.reply())
+        assert len(some) >= count or cursor == b"0"
+        found += some
+    assert sorted(found) == sorted(keys)
 
 
 def test_scan_filters_keys_by_match_and_type(ours: InProcess) -> None:
@@ -130,9 +158,9 @@ def test_scan_of_large_changing_hash_slot_returns_every_key_that_exists_througho
     stays = {name(number, True) for number in range(0, 9_000, 3)}
     for number in range(9_000):
         ours.run(b"SET", name(number, True), b"1")
-    assert ours.databases[0].large_slots
-    for key in colliding_names():
-        ours.run(b"SET", key.replace(b"{t}", b"{tag}"), b"1")
+    for number in range(300):
+        stays.add(colliding_key(number, b"{tag}"))
+        ours.run(b"SET", colliding_key(number, b"{tag}"), b"1")
     cursor, found = b"0", set[bytes]()
     for _ in range(STEPS_MAX):
         cursor, keys = page(ours.run(b"SCAN", cursor, b"COUNT", b"50"))
@@ -154,7 +182,6 @@ def test_scan_call_in_huge_hash_slot_does_bounded_work(count: int, ours: InProce
         ours.databases[0].set(b"{tag}%d" % number, b"1")
     cursor, replies = b"%d" % (slot_of(b"{tag}") << 32), list[Reply]()
     for _ in range(300):
-        # A key is some steps; a list of the index that is empty is three, and there are six of them for a key.
         assert steps_of(lambda cursor=cursor: replies.append(ours.run(b"SCAN", cursor))) < 2_000  # type: ignore[misc]
         cursor, keys = page(replies[-1])
         assert len(keys) < 20

@@ -7,14 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, Final
 
-from kvservice.commands.base.sliced_reads import PIECE
-from kvservice.keyspace import pausing
+from kvservice.keyspace.pausing import paced, pause
 
 RUN: Final = 1000
 """Items in one run: sorting them takes half a millisecond."""
+MERGED: Final = 250
+"""Items that are merged in one piece."""
 
 
 class Merger:
@@ -36,7 +37,7 @@ class Merger:
                 run = []
             yield []
         merged = merge(*self._runs, sorted(run, key=key, reverse=reverse), key=key, reverse=reverse)
-        while piece := list(islice(merged, PIECE)):
+        while piece := list(islice(merged, MERGED)):
             yield piece
 
     def free(self, blocks: int) -> bool:
@@ -45,6 +46,13 @@ class Merger:
         return bool(self._runs)
 
 
-def sorted_with_pauses(items: list[Any]) -> Iterator[Any]:
-    """Yield items in order, and pause in between (keyspace/pausing)."""
-    return chain.from_iterable(pausing.paced(Merger().in_order(map(list, pausing.pieces(items)), None, False)))
+def sorted_with_pauses(pieces: Iterable[list[Any]]) -> Iterator[Any]:
+    """Yield the items of all pieces in order, and pause meanwhile. All pieces are read before the first item comes.
+
+    Commands sort the keys that they change, because the order of a table differs between nodes.
+    """
+    merger = Merger()
+    for piece in paced(merger.in_order(pieces, None, False)):
+        yield from piece
+    while merger.free(RUN):
+        pause()

@@ -1,4 +1,4 @@
-"""A copy of some keys of a slot at the start of a snapshot (state_machine/snapshot), handed out in parts.
+"""The long strings and collections of a bucket at the start of a snapshot (state_machine/snapshot), in parts.
 
 Immutable values are shared and the others are copied. The copy of a collection shares its blocks, so copying a million
 elements takes 2 ms.
@@ -10,10 +10,8 @@ Leaves to the caller: freeing the copies of large collections (``done``) in slic
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from itertools import chain
-from sys import getsizeof
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple
 
 from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
 from kvservice.keyspace.value_types import STRING_PIECE_CODE, VALUE_TYPES, type_of
@@ -42,87 +40,85 @@ class Part(NamedTuple):
 
     values: Plain
     """None stands for what is in ``others``, in this order."""
-    others: list[Other]
-    continues: bool
-    """Whether this is a further piece of the collection in the part before."""
+    times: list[int | None] | None
+    """The expiry times of those keys. Only the first piece of a value has one."""
+    others: list[Other] | None
     elements: int
     """How much work it is, counted in keys and elements."""
 
 
-class SnapshotSlot:
-    """Some keys of one slot of one database. It takes over what ``KeyTable.entries_in`` has returned."""
+class ValueCopies:
+    """Some keys of one slot of one database, from the ``others`` of ``KeyTable.entries_in``."""
 
-    __slots__ = ("_copies", "_is_plain", "_items", "_level", "_open", "_times", "db", "done", "slot", "values")
+    __slots__ = ("_is_plain", "_keys", "_level", "_reader", "_times", "_values", "db", "done", "slot")
 
-    def __init__(
-        self, db: int, slot: int, values: dict[bytes, Value], times: list[int | None] | None, level: int
-    ) -> None:
-        self._level = level
+    def __init__(self, db: int, slot: int, entries: list[Any], level: int) -> None:
         self.db = db
         self.slot = slot
-        self._times = times
-        self.values: dict[bytes, Any] = untracked(values)
-        self._copies: dict[bytes, Value] = {}
-        """Copies of the mutable values."""
-        self._is_plain = PLAIN.issuperset(map(type, values.values()))
+        self._level = level
+        values = entries[1::3]
+        self._is_plain = PLAIN.issuperset(map(type, values))
         if not self._is_plain:
-            for key, value in values.items():
-                if type(value) not in PLAIN:
-                    self._copies[key] = VALUE_TYPES[type(value)].copied(value)
-                    self.values[key] = None
-            untracked(self._copies)
-        self._items: Iterator[tuple[bytes, Any]] = iter(self.values.items())
-        """The items of ``values`` that ``next_part`` has not returned yet."""
-        self._open: tuple[bytes, PieceReader] | None = None
-        """The key of the large value in progress, and the reader of its copy."""
+            values = [VALUE_TYPES[type(value)].copied(value) for value in values]
+        # A key leaves these lists, at their end, when it is handed out completely.
+        self._keys: list[bytes] = untracked(entries[::3])
+        self._values: list[Any] = untracked(values)
+        self._times: list[int | None] = untracked(entries[2::3])
+        self._reader: PieceReader | None = None
+        """Of the last value, if that is large and in progress."""
         self.done: list[InPieces] = []
         """Copies of large values that are completely handed out."""
 
-    def times_of(self, values: Plain) -> list[int | None] | None:
-        """Return the expiry times of all keys or of a part."""
-        if self._times is None or values is self.values:
-            return self._times
-        return [*map(dict(zip(self.values, self._times, strict=True)).__getitem__, values)]
+    def __len__(self) -> int:
+        return len(self._keys)
 
-    def is_small(self) -> bool:
-        """Return whether the copy fits into one part and has only ``bytes`` and ``int`` values."""
-        if not self._is_plain:
-            return False
-        return sum(map(getsizeof, self.values.values())) <= CHUNK_BYTES
-
-    def next_part(self, elements_max: int) -> Part | None:
-        """Return some more keys, or a piece of a large collection, which comes alone; None at the end."""
-        if self._open is not None:
-            return self._next_piece(*self._open, elements_max)
-        values: Plain = {}
+    def next_part(self, elements_max: int) -> Part:
+        """Return some of the keys that are left, or a piece of a large value, which comes alone."""
+        keys, copies = self._keys, self._values
+        if self._is_plain and sum(map(cost_of, copies)) + sum(map(len, keys)) <= CHUNK_BYTES:
+            values: Plain = dict(zip(reversed(keys), reversed(copies), strict=True))
+            return Part(values, self._drop(len(keys)), None, len(values))
+        values = {}
         others: list[Other] = []
         size = elements = 0
-        for key, value in self._items:
-            if value is not None:
-                size += getsizeof(value)
+        for key, copy in zip(reversed(keys), reversed(copies), strict=True):
+            cost, its_class = cost_of(copy), type(copy)
+            if its_class in PLAIN:
+                values[key] = copy
+            elif cost > LARGE_BYTES and has_pieces(copy, self._level):
+                if values:
+                    break
+                return self._next_piece(elements_max)
             else:
-                copy = self._copies.pop(key)
-                cost, kind = cost_of(copy), VALUE_TYPES[type(copy)]
-                if cost > LARGE_BYTES and has_pieces(copy, self._level):
-                    self._open = key, PieceReader(cast("InPieces", copy))
-                    return Part(values, others, False, elements) if values else self.next_part(elements_max)
-                if type(copy) in COLLECTIONS:
-                    elements += len(copy)  # type: ignore[arg-type]
-                size += cost
+                if its_class in COLLECTIONS:
+                    elements += len(copy)
+                kind = VALUE_TYPES[its_class]
+                values[key] = None
                 others.append((key, kind.code, kind.frozen(copy)))
-            values[key] = value
+            size += cost + len(key)
             elements += 1
             if size >= CHUNK_BYTES or elements >= elements_max:
                 break
-        return Part(values, others, False, elements) if values else None
+        return Part(values, self._drop(len(values)), others or None, elements)
 
-    def _next_piece(self, key: bytes, reader: PieceReader, elements_max: int) -> Part:
-        first = reader.position
+    def _drop(self, count: int) -> list[int | None] | None:
+        """Forget the last keys; return their expiry times, the last first, unless none has one."""
+        times = self._times[: -count - 1 : -1]
+        del self._keys[-count:], self._values[-count:], self._times[-count:]
+        return times if times.count(None) < count else None
+
+    def _next_piece(self, elements_max: int) -> Part:
+        key, expiry_ms = self._keys[-1], self._times[-1]
+        if self._reader is None:
+            self._reader = PieceReader(self._values[-1])
+        reader, first = self._reader, self._reader.position
         code, frozen = reader.next_piece(elements_max)
         if reader.is_done:
-            self._open = None
+            self._reader = None
             self.done.append(reader.value)
-        return Part({key: None}, [(key, code, frozen)], first > 0, min(reader.position - first, elements_max))
+            self._drop(1)
+        times: list[int | None] | None = None if first or expiry_ms is None else [expiry_ms]
+        return Part({key: None}, times, [(key, code, frozen)], max(1, min(reader.position - first, elements_max)))
 
 
 def has_pieces(value: Value, level: int) -> bool:
