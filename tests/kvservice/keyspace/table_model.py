@@ -18,6 +18,7 @@ from kvservice.keyspace.database import Clock
 from kvservice.keyspace.key_table import NO_TIME, PLACES, SLOT_PLACES, KeyTable, Walk
 from kvservice.keyspace.slots import SLOTS, key_in_slot, slot_of
 from kvservice.keyspace.values import cost_of
+from tests.harness.colliding_keys import colliding_key
 
 NEVER_MS: Final = (1 << 63) - 1
 SHORT_KEY_BYTES_MAX: Final = 240
@@ -33,12 +34,6 @@ Entry = tuple[Any, int]
 """A value and its expiry time."""
 
 
-def colliding(number: int, prefix: bytes = b"{tag}") -> bytes:
-    """Return a key with the same slot and CRC-32 as all others: any text that ends in its own CRC has the same one."""
-    text = prefix + b"%d" % number
-    return text + crc32(text).to_bytes(4, "little")
-
-
 NAMES: Final[dict[str, Callable[[int], bytes]]] = {
     "many slots": lambda number: b"%d" % number if number else b"",
     "one slot": lambda number: b"{tag}%d" % number,
@@ -46,7 +41,7 @@ NAMES: Final[dict[str, Callable[[int], bytes]]] = {
         b"{%s}%d" % (key_in_slot((0, 1, 15, 16, 511, 512, SLOTS - 1)[number % 7]), number)
     ),
     "longest short keys": lambda number: (b"{tag}%d" % number).ljust(SHORT_KEY_BYTES_MAX - 1 + number % 3, b"\0"),
-    "one CRC": lambda number: colliding(number, b"{tag}" + bytes(SHORT_KEY_BYTES_MAX * (number % 9 == 0))),
+    "one CRC": lambda number: colliding_key(number, b"{tag}" + bytes(SHORT_KEY_BYTES_MAX * (number % 9 == 0))),
 }
 
 
@@ -57,9 +52,11 @@ def limited(limits: tuple[int, int]) -> Iterator[None]:
         yield
 
 
-def entries_of(table: KeyTable, first: int = 0, end: int = PLACES) -> dict[bytes, Entry]:
+def entries_of(
+    table: KeyTable, first: int = 0, end: int = PLACES, others: list[Any] | None = None
+) -> dict[bytes, Entry]:
     """Return the keys of a span as the model has them."""
-    values, times = table.entries_in(first, end)
+    values, times = table.entries_in(first, end, others)
     assert times is None or any(each is not None for each in times)
     return {
         key: (value, NO_TIME if time_ms is None else time_ms)
@@ -177,9 +174,11 @@ class Model:
 
     def _begin_walk(self) -> None:
         self._walk, self._unseen, self._places_left = Walk(self.table), dict(self.plain), PLACES
+        self._taken: list[tuple[int, int]] = []
 
     def _read(self, first: int, end: int) -> int:
         self._places_left -= end - first
+        self._taken.append((first, end))
         found = entries_of(self.table, first, end)
         assert found == {key: self._unseen.pop(key, None) for key in found}
         assert self._walk.is_done == (self._places_left == 0)
@@ -194,6 +193,10 @@ class Model:
     def _walk_on(self) -> None:
         count = self.rng.choice((0, 1, 1, 10, 200))
         assert self._read(*self._walk.take_next(count)) <= count + self.limits[0]
+        slot = slot_of(self.rng.choice(self.keys))
+        first, end = slot * SLOT_PLACES, (slot + 1) * SLOT_PLACES
+        taken = sum(min(high, end) - max(low, first) for low, high in self._taken if low < end and first < high)
+        assert self._walk.is_done_with(slot) == (taken == SLOT_PLACES)
         if self._walk.is_done:
             assert not self._unseen
             self._begin_walk()
@@ -263,6 +266,12 @@ class Model:
         inside = sorted(key for _, key in placed[bisect_left(placed, (first,)) : bisect_left(placed, (end,))])
         assert sorted(table.keys_in(first, end)) == sorted(entries_of(table, first, end)) == inside
         assert table.keys_in(end, first) == []
+        others: list[Any] = []
+        short = entries_of(table, first, end, others)
+        assert list(short) == [key for key in table.keys_in(first, end) if self._is_short(key)]
+        rest = zip(others[::3], others[1::3], others[2::3], strict=True)
+        listed = [*short.items(), *((key, (value, NO_TIME if due is None else due)) for key, value, due in rest)]
+        assert sorted(listed) == [(key, self.plain[key]) for key in inside]
         spans = list(table.spans(first, end))
         assert all(one <= other for one, other in pairwise([first, *(edge for span in spans for edge in span), end]))
         assert all(low // SLOT_PLACES == (high - 1) // SLOT_PLACES for low, high in spans)
@@ -280,6 +289,9 @@ class Model:
         assert table.count_in_slot(slot, True) == len(in_slot) - in_slot.count(NO_TIME)
         later = placed[bisect_left(placed, (slot * SLOT_PLACES,)) :]
         assert table.next_slot(slot) == (later[0][0] // SLOT_PLACES if later else SLOTS)
+
+    def _is_short(self, key: bytes) -> bool:
+        return len(key) <= SHORT_KEY_BYTES_MAX and is_inline(self.plain[key][0])
 
     def _check_ranks(self) -> None:
         for expiring in (False, True):

@@ -16,6 +16,7 @@ import pytest
 
 from kvservice.keyspace.key_table import NO_TIME, PLACES, KeyTable, Walk
 from kvservice.keyspace.slots import SLOTS, slot_of
+from tests.harness.colliding_keys import colliding_key
 from tests.harness.sizes import sized
 from tests.kvservice.keyspace.table_model import (
     INTEGERS,
@@ -25,7 +26,6 @@ from tests.kvservice.keyspace.table_model import (
     SHORT_KEY_BYTES_MAX,
     SHORT_VALUE_BYTES_MAX,
     TIMES,
-    colliding,
     entries_of,
     exercise,
     limited,
@@ -168,7 +168,7 @@ def test_finalizer_of_a_dropped_value_may_change_the_table(drop):
 
 @pytest.mark.slow
 def test_keys_with_one_slot_and_one_crc_spread_over_buckets_like_any_others():
-    table, keys = KeyTable(), [colliding(number) for number in range(40_000)]
+    table, keys = KeyTable(), [colliding_key(number) for number in range(40_000)]
     assert len({(slot_of(key), crc32(key)) for key in keys}) == 1
     for key in keys:
         table.put(key, 1)
