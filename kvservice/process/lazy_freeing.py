@@ -36,6 +36,8 @@ SHRUNK_BYTES: Final = 4 * 1024 * 1024
 SHRUNK_SHARE: Final = 4
 SHRUNK_SECONDS: Final = 1
 """They are also returned once the data has been smaller by that many bytes, and by a quarter, for that long."""
+STEPWISE_BYTES: Final = 256 * 1024 * 1024
+"""With a larger overhead, free pages are returned in steps. At once, a gibibyte takes over 100 ms."""
 RETRY_SECONDS_MAX: Final = 1024
 """A digest or a long reply may still hold the old values. Until half of the growth is gone, free pages are returned
 again after 1, 2, 4 and up to this many seconds. Fragmented pages never become free.
@@ -50,6 +52,7 @@ class LazyFreeing:
         self._databases = machine.databases
         self._after = after
         self._long_values = LongValues()
+        self._gaps = allocator.LargeGaps()
         self._slices = WorkFactor(SLICES_MAX)
         self._is_running = False
         self._least_overhead_bytes = inf
@@ -67,8 +70,12 @@ class LazyFreeing:
         if not self._is_running and (self._is_return_due() or any(map(has_pending_frees, self._databases))):
             self._turn()
 
+    @property
+    def _used_bytes(self) -> int:
+        return sum([db.bytes_used for db in self._databases])
+
     def _is_return_due(self) -> bool:
-        used_bytes, now_s = sum([db.bytes_used for db in self._databases]), monotonic()
+        used_bytes, now_s = self._used_bytes, monotonic()
         overhead_bytes = resident_bytes() - used_bytes
         self._least_overhead_bytes = min(self._least_overhead_bytes, overhead_bytes)
         self._peak_bytes = max(self._peak_bytes, used_bytes)
@@ -99,13 +106,23 @@ class LazyFreeing:
         self._is_running = False  # after an exception, the next tick begins anew
         waiting = list(filter(has_pending_frees, self._databases))
         if waiting:
+            allocator.keep_top(True)
             keys = min(SLICE_KEYS, SLICE_BYTES // (max(db.retired_key_bytes for db in waiting) + 1) + 1)
             for _ in range(self._slices.for_backlog(sum(len(db.dropped) + len(db.retired) for db in waiting))):
                 free_slice(waiting, keys, self._long_values)
         else:
             self._slices.reset()
-            self._long_values.free_region()
-            allocator.give_back()
-        if waiting or len(self._long_values):
+            self._return_pages()
+        if waiting or self._gaps or len(self._long_values):
             self._is_running = True
             self._after(PAUSE_SECONDS, self._turn)
+        else:
+            allocator.keep_top(False)
+
+    def _return_pages(self) -> None:
+        if len(self._long_values):
+            self._long_values.free_region()
+        elif self._gaps or resident_bytes() - self._used_bytes > STEPWISE_BYTES:
+            self._gaps.step()
+        if not self._gaps:
+            allocator.give_back()

@@ -37,3 +37,17 @@ def test_deleting_large_values_returns_memory_to_operating_system(tmp_path: Path
         full = node.resident_bytes
         client.delete(*keys[:-1])
         cluster.until(lambda: node.resident_bytes < full - 200_000_000, "memory to be given back")
+
+
+@pytest.mark.parametrize("deletion", ["FLUSHALL", "DEL"])
+def test_removing_short_strings_returns_memory_to_operating_system(deletion: str, tmp_path: Path) -> None:
+    batches = [[f"key:{number}" for number in range(first, first + 2000)] for first in range(0, 200_000, 2000)]
+    with ClusterProcesses(tmp_path, 1, "--fsync", "os") as cluster:
+        node = cluster["n1"]
+        client = node.client()
+        for keys in batches:
+            client.mset(dict.fromkeys(keys, "v" * 200))
+        goal = node.resident_bytes - client.info("memory")["used_memory"] * 2 // 3
+        for arguments in batches if deletion == "DEL" else [[]]:
+            client.execute_command(deletion, *arguments)
+        cluster.until(lambda: node.resident_bytes < goal, "memory to be given back")

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import platform
 import subprocess
 import sys
+from itertools import pairwise
 
 import pytest
 
@@ -34,3 +36,29 @@ def test_allocator_returns_most_freed_memory_to_operating_system(size: int, thre
     script = HELD.format(size=size, count=count, thresholds=thresholds, at_last=at_last)
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert int(done.stdout) < 20_000_000
+
+
+IN_STEPS = """
+import zlib
+from kvservice.observability import allocator
+from persistence.portable import resident_bytes
+
+allocator.fix_thresholds()
+allocator.keep_top(True)
+values = [bytes([1 + number % 250]) * 10_000 for number in range(20_000)]
+values = values[::5000]
+checksums, gaps, sizes = [*map(zlib.crc32, values)], allocator.LargeGaps(), [resident_bytes()]
+while gaps or len(sizes) == 1:
+    gaps.step()
+    sizes.append(resident_bytes())
+assert [*map(zlib.crc32, values)] == checksums
+print(*sizes)
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries return pages by themselves")
+def test_large_gaps_are_returned_in_bounded_steps_and_values_between_them_stay_intact():
+    run = subprocess.run([sys.executable, "-c", IN_STEPS], capture_output=True, check=True, text=True, timeout=60)
+    sizes = [*map(int, run.stdout.split())]
+    assert sizes[0] - sizes[-1] > 150_000_000
+    assert max(before - after for before, after in pairwise(sizes)) < 24_000_000

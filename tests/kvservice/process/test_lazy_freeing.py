@@ -58,6 +58,24 @@ def test_free_pages_are_returned_a_second_after_the_data_has_shrunk_unless_it_gr
     assert calls == [5.5]
 
 
+def test_large_overhead_after_flushall_is_returned_in_steps_before_the_rest(monkeypatch):
+    calls = []
+
+    class Gaps(list):
+        def step(self):
+            calls.append("step")
+            self[:] = [None] * (calls.count("step") < 3)
+
+    monkeypatch.setattr(allocator, "LargeGaps", Gaps)
+    monkeypatch.setattr(allocator, "keep_top", calls.append)
+    monkeypatch.setattr(allocator, "give_back", lambda: calls.append("rest"))
+    monkeypatch.setattr(lazy_freeing, "resident_bytes", lambda: 2 * lazy_freeing.STEPWISE_BYTES)
+    node = FakeNode()
+    node.run(node.peer(), "SET key value", "FLUSHALL")
+    lazy_freeing.LazyFreeing(node.machine, lambda _seconds, act: act()).begin()
+    assert calls == [True, "step", "step", "step", "rest", False]
+
+
 def resident_over_time(monkeypatch, resident_at):
     """Run for 200 s with unchanged data; return the seconds at which free pages were returned."""
     calls, now_s = [], [0]
