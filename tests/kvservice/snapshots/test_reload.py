@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from kvservice.errors import RequestError
+from kvservice.keyspace.key_table import PLACES
 from kvservice.keyspace.lazy_free import free_slice
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Reply
@@ -54,7 +55,7 @@ async def test_debug_reload_loads_keys_from_disk_and_keeps_concurrent_writes() -
     node = ReloadNode()
     for number in range(1500):
         node.write(f"SET k{number} {number}", f"SETBIT b{number % 50} {number} 1", f"SET d{number} x PX 9000000")
-    old = [values for values in node.machine.databases[0].values if values]
+    old = node.machine.databases[0].table
     replies = node.begin()
     written = 0
     while not replies:
@@ -68,9 +69,8 @@ async def test_debug_reload_loads_keys_from_disk_and_keeps_concurrent_writes() -
     assert written > 8
     node.write("SET after 1")
     assert node.machine.databases[0].get(b"n") is not None
-    now = [values for values in node.machine.databases[3].values if values]
-    assert now
-    assert not set(map(id, old)) & set(map(id, now)), "the dicts are new"
+    assert node.machine.databases[3].key_count
+    assert node.machine.databases[3].table is not old
     # A machine that only ever replayed the log has the same.
     other = Machine(TABLE, 16, random.Random)
     for entry in node.storage.entries(1, node.machine.index):
@@ -79,7 +79,7 @@ async def test_debug_reload_loads_keys_from_disk_and_keeps_concurrent_writes() -
         other.end_entry()
     assert content(node.machine) == content(other)
     assert node.machine.is_equal(other)
-    assert all(node.machine.has_same_slot(other, slot) for slot in range(16384))
+    assert node.machine.has_same_keys(other, 0, PLACES)
     while free_slice(node.machine.databases, 1000):
         pass
 
@@ -90,48 +90,36 @@ async def test_debug_reload_ignores_expired_keys_when_comparing() -> None:
     for _ in range(5):
         node.move_time()
     replies = node.begin()
-    node.machine.databases[0].remove(_slot_of(node.machine, b"gone"), b"gone")
+    node.machine.databases[0].remove(b"gone")
     await until(lambda: bool(replies))
     assert replies == [OK]
     assert dict(node.machine.databases[0].items()) == {b"stays": 1}
 
 
-def _slot_of(machine: Machine, key: bytes) -> int:
-    return next(slot for slot, values in enumerate(machine.databases[0].values) if key in values)
-
-
 @pytest.mark.parametrize(
-    ("line", "damage"),
+    "damage",
     [
-        ("SET k text", lambda values: values.__setitem__(b"k", b"other")),
-        ("SET k text", lambda values: values.__setitem__(b"k", bytearray(b"text"))),
-        ("SET k text", lambda values: values.__setitem__(b"new", b"1")),
-        ("SET k text", lambda values: values.clear()),
+        lambda table: table.put(b"{t}k", b"other"),
+        lambda table: table.put(b"{t}k", bytearray(b"text")),
+        lambda table: table.put(b"{t}new", b"1"),
+        lambda table: table.put(b"new", b"1"),
+        lambda table: table.remove(b"{t}k"),
+        lambda table: table.set_time(b"{t}k", table.time_of(b"{t}k") + 1),
     ],
-    ids=["value", "form", "more", "fewer"],
+    ids=["value", "form", "more", "more in another slot", "fewer", "expiry time"],
 )
-async def test_debug_reload_fails_and_keeps_old_data_if_reloaded_keys_differ(line: str, damage: Any) -> None:
+@pytest.mark.parametrize("neighbours", [0, 500])
+async def test_debug_reload_fails_and_keeps_old_data_if_reloaded_keys_differ(damage: Any, neighbours: int) -> None:
     node = ReloadNode()
-    node.write(line)
-    slot = node.machine.databases[0].values[_slot_of(node.machine, b"k")]
-    node.before_load = lambda: damage(slot)
+    node.write("SET {t}k text PX 900000", *[f"SET {{t}}{number} 1" for number in range(neighbours)])
+    table = node.machine.databases[0].table
+    node.before_load = lambda: damage(table)
     replies = node.begin()
     await until(lambda: bool(replies))
     assert isinstance(replies[0], ErrorReply)
     assert "differ from those that were saved" in str(replies[0].cause)
-    assert any(values is slot for values in node.machine.databases[0].values), "the old keys stay"
+    assert node.machine.databases[0].table is table, "the old keys stay"
     assert not node.runner.before_entry
-
-
-async def test_debug_reload_fails_if_reloaded_ttl_differs() -> None:
-    node = ReloadNode()
-    node.write("SET k text PX 900000")
-    deadlines = node.machine.databases[0].expires[_slot_of(node.machine, b"k")]
-    assert deadlines is not None
-    node.before_load = lambda: deadlines.__setitem__(b"k", deadlines[b"k"] + 1)
-    replies = node.begin()
-    await until(lambda: bool(replies))
-    assert isinstance(replies[0], ErrorReply)
 
 
 async def test_debug_reload_fails_if_data_checksum_differs_after_reload() -> None:

@@ -104,10 +104,10 @@ class FakeNode:
         return [file.last_index for file in list_snapshots(SNAPSHOTS, self.disk)]
 
 
-def content(machine: Machine) -> list[list[tuple[bytes, object]]]:
+def content(machine: Machine) -> list[dict[bytes, object]]:
     # Later commands change a bytearray in place.
     return [
-        [(key, bytearray(value) if isinstance(value, bytearray) else value) for key, value in database.items()]
+        {key: bytearray(value) if isinstance(value, bytearray) else value for key, value in database.items()}
         for database in machine.databases
     ]
 
@@ -415,7 +415,7 @@ async def test_no_snapshot_is_taken_while_received_snapshot_is_being_loaded() ->
     with pytest.raises(RequestError, match="is being loaded"):
         node.snapshots.save()
     assert node.indexes == []
-    assert content(node.machine) == [[]] * 16
+    assert content(node.machine) == [{}] * 16
     assert not any(database.retired for database in node.machine.databases), "their memory is free"
 
 
@@ -426,10 +426,10 @@ async def test_old_keyspace_is_freed_only_after_long_running_reads_finish() -> N
     node.machine.add_reader(reader)
     freeing = asyncio.create_task(free_keys(node.machine))
     await asyncio.sleep(0)
-    assert content(node.machine)[0] == [(b"a", 1)]
+    assert content(node.machine)[0] == {b"a": 1}
     node.machine.remove_reader(reader)
     await asyncio.wait_for(freeing, WAIT_SECONDS)
-    assert content(node.machine)[0] == []
+    assert content(node.machine)[0] == {}
 
 
 async def test_running_snapshot_gets_longer_time_slices_as_log_grows() -> None:
