@@ -255,8 +255,8 @@ class Reading:
         for first, end in ((start * LIST_PLACES, min(end_place, PLACES)), (0, end_place - PLACES)):
             place = first
             while used and place < end:
-                # Whole lists with about half of the keys that are left. A list that has more comes alone.
-                stop = min([db.table.advance(place, end, left // (2 * len(used))) for db in used])
+                # Whole lists with fewer keys than are left, as a rule. A list that has more comes alone.
+                stop = min([db.table.advance(place, end, left // (len(used) + 1)) for db in used])
                 stop = max(stop - stop % LIST_PLACES, place + LIST_PLACES)
                 live = [(db.index, self._live_between(db, place, stop, keys_max)) for db in used]
                 count = sum([len(found) for _db_index, found in live])

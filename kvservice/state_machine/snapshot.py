@@ -141,7 +141,8 @@ class SnapshotWalk:
             return
         is_saved = True
         for index, walk in self._exposed:
-            if (span := walk.take_around(key)) and self._save(index, walk.table, *span):
+            span = walk.take_around(key)
+            if span and walk.table.count_in_slot(slot) and self._save(index, walk.table, *span):
                 self._copied_buckets += 1
                 if self._copied_buckets % MANY_BUCKETS == 0:
                     self._after_many_copied()
