@@ -73,8 +73,11 @@ class KeyTable:
     def next_slot(self, slot: int) -> int:
         """Return the first slot from this one on that has a key; SLOTS if there is none."""
 
-    def advance(self, first: int, end: int, keys: int) -> int:
-        """Return where a span from ``first`` has about so many keys, in at least one bucket; at most ``end``."""
+    def advance(self, first: int, end: int, keys: int, due_ms: int = ...) -> int:
+        """Return where a span from ``first`` has about so many keys, in at least one bucket; at most ``end``.
+
+        Keys that have expired by ``due_ms`` do not count.
+        """
 
     def spans(self, first: int = 0, end: int = ...) -> Iterator[tuple[int, int]]:
         """Yield the parts of a span that the buckets have, each within one slot. The table may change meanwhile."""
@@ -83,12 +86,12 @@ class KeyTable:
         """Return the keys of a span."""
 
     def entries_in(
-        self, first: int, end: int, others: list[Any] | None = None
+        self, first: int, end: int, others: list[Any] | None = None, due_ms: int = ...
     ) -> tuple[dict[bytes, Value], list[int | None] | None]:
         """Return the values of a span by key, and their expiry times in that order unless no key has one.
 
         With ``others``, return only short keys with short strings or integers. Of each other key, append the name, the
-        value and the expiry time or None to that list.
+        value and the expiry time or None to that list. Keys that have expired by ``due_ms`` are left out.
         """
 
     def key_at(self, rank: int, expiring: bool = False) -> bytes:

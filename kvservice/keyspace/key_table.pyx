@@ -183,7 +183,7 @@ cdef Py_ssize_t records_in(KeyTable table, Span* span, const uint8_t** records) 
     return found
 
 
-cdef int collect(KeyTable table, Span span, list keys, dict values, list times, list others) except -1:
+cdef int collect(KeyTable table, Span span, int64_t due_ms, list keys, dict values, list times, list others) except -1:
     """Add the keys of a span to ``keys``, or else their values and times. No object made here starts the collector."""
     cdef const uint8_t* records[BUCKET_CAPACITY]
     cdef uint64_t end = span.end
@@ -191,6 +191,8 @@ cdef int collect(KeyTable table, Span span, list keys, dict values, list times, 
     cdef bint has_times = False
     while found >= 0:
         for at in range(found):
+            if records[at][2] & EXPIRES and time_in(records[at]) <= due_ms:
+                continue
             if keys is not None:
                 keys.append(key_in(records[at]))
                 continue
@@ -397,16 +399,18 @@ cdef class KeyTable:
         cdef bint is_whole
         return SLOTS if next_bucket(self, &span, &is_whole) == NULL else span.first >> SLOT_AT
 
-    def advance(self, uint64_t first, uint64_t end, Py_ssize_t keys):
+    def advance(self, uint64_t first, uint64_t end, Py_ssize_t keys, int64_t due_ms=NONE_MS):
         cdef Span span = Span(first, end)
         cdef const Node* bucket
         cdef bint is_whole
+        cdef Py_ssize_t live
         while True:
             bucket = next_bucket(self, &span, &is_whole)
             if bucket == NULL:
                 return end
-            keys -= bucket.keys
-            if keys <= 0:
+            live = bucket.keys - (due_in(bucket, due_ms) if bucket.earliest_ms <= due_ms else 0)
+            keys -= live
+            if live and keys <= 0:
                 return span.end
             span.first, span.end = span.end, end
 
@@ -419,13 +423,13 @@ cdef class KeyTable:
 
     def keys_in(self, uint64_t first, uint64_t end):
         cdef list keys = []
-        collect(self, Span(first, end), keys, None, None, None)
+        collect(self, Span(first, end), NONE_MS, keys, None, None, None)
         return keys
 
-    def entries_in(self, uint64_t first, uint64_t end, list others=None):
+    def entries_in(self, uint64_t first, uint64_t end, list others=None, int64_t due_ms=NONE_MS):
         cdef dict values = {}
         cdef list times = []
-        return values, (times if collect(self, Span(first, end), None, values, times, others) else None)
+        return values, (times if collect(self, Span(first, end), due_ms, None, values, times, others) else None)
 
     def __iter__(self):
         for first, end in self.spans():

@@ -8,7 +8,7 @@ nodes compare their data and not only their logs, and over time they compare all
 Guarantees: the digest depends only on the entries since index 0, whether the node proposed or replayed them, or loaded
 a snapshot in between. Expired keys do not count, whether a node has removed them or not. Nor does the order of keys
 within a slot, which depends on that. A rotation step reads about ``ROTATION_KEYS`` keys or ``ROTATION_SLOTS`` slots at
-most, and only a sample of a long value.
+most, and only a sample of a long value. It also passes the expired keys in between, at about 20 ms for a million.
 Leaves to the caller: sending checkpoints to peers, and comparing them (dispatch/execution/divergence).
 Cost (one core): 0.8 us per entry; 0.04 us per integer and 0.3 us per string in the reply of a write; 0.4 ms per
 checkpoint that reads keys, at most once a second.
@@ -256,7 +256,9 @@ class Reading:
             place = first
             while used and place < end:
                 # Whole lists with fewer keys than are left, as a rule. A list that has more comes alone.
-                stop = min([db.table.advance(place, end, left // (len(used) + 1)) for db in used])
+                stop = end
+                for db in used:
+                    stop = db.table.advance(place, stop, left // (len(used) + 1), self._stamp_ms)
                 stop = max(stop - stop % LIST_PLACES, place + LIST_PLACES)
                 live = [(db.index, self._live_between(db, place, stop, keys_max)) for db in used]
                 count = sum([len(found) for _db_index, found in live])
@@ -281,23 +283,19 @@ class Reading:
         """Hash one key, or the fact that it does not exist."""
         db = self._databases[db_index]
         value, due_ms = db.stored(key), db.stored_expiry(key) or 0
-        if value is not None and self._is_live(due_ms):
+        if value is not None and (due_ms == 0 or due_ms > self._stamp_ms):
             self._take(db_index, [(key, value, due_ms)])
         else:
             self.total += crc32(key) * FACTOR
-
-    def _is_live(self, due_ms: int) -> bool:
-        return due_ms == 0 or due_ms > self._stamp_ms
 
     def _live_between(self, db: Database, first: int, end: int, keys_max: float) -> list[Found]:
         """Return the keys of a span that have not expired. Stop early once there are more than ``keys_max``."""
         found: list[Found] = []
         while first < end and len(found) <= keys_max:
-            stop = db.table.advance(first, end, ROTATION_KEYS)
-            values, times = db.table.entries_in(first, stop)
-            for (key, value), due_ms in zip(values.items(), times or [None] * len(values), strict=True):
-                if due_ms is None or self._is_live(due_ms):
-                    found.append((key, value, due_ms or 0))
+            stop = db.table.advance(first, end, ROTATION_KEYS, self._stamp_ms)
+            values, times = db.table.entries_in(first, stop, None, self._stamp_ms)
+            due = [due_ms or 0 for due_ms in times] if times else [0] * len(values)
+            found += zip(values, values.values(), due, strict=True)
             first = stop
         return found
 

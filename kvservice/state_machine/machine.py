@@ -237,7 +237,7 @@ class Machine:
             self._join_savers()
 
     def add_reader(self, reader: SlotSaver) -> None:
-        """Register a long read, which is then called before a slot changes."""
+        """Register a long read, which is then called before a key changes."""
         self._readers.append(reader)
         self._join_savers()
 

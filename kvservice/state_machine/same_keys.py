@@ -17,9 +17,8 @@ def have_same(ours: Database, theirs: Database, first: int, end: int, stamp_ms: 
 
 def _live(db: Database, first: int, end: int, stamp_ms: int) -> dict[bytes, tuple[int, object, int | None]]:
     """Return the type, content and expiry time in ms of each live key in a span."""
-    values, times = db.table.entries_in(first, end)
+    values, times = db.table.entries_in(first, end, None, stamp_ms)
     return {
         key: (type_of(value).code, content_of(value), due_ms)
         for (key, value), due_ms in zip(values.items(), times or [None] * len(values), strict=True)
-        if due_ms is None or due_ms > stamp_ms
     }

@@ -299,7 +299,7 @@ class Tracking:
         """Do nothing on SWAPDB, as in Redis."""
 
     def save_before(self, slot: int, key: bytes) -> None:
-        """Do nothing: tracking needs no copy of a slot before it changes."""
+        """Do nothing: tracking needs no copy of a key before it changes."""
 
     def _invalidate_readers(self, key: bytes) -> None:
         readers = self._readers.pop(key)

@@ -105,4 +105,4 @@ class ForwardedReads:
         """Do nothing on SWAPDB, as in Redis."""
 
     def save_before(self, slot: int, key: bytes) -> None:
-        """Do nothing: no copy of a slot is needed."""
+        """Do nothing: no copy of a key is needed."""

@@ -85,4 +85,4 @@ class BatchReads:
         """Do nothing on SWAPDB, as in Redis."""
 
     def save_before(self, slot: int, key: bytes) -> None:
-        """Do nothing: no copy of a slot is needed."""
+        """Do nothing: no copy of a key is needed."""

@@ -147,10 +147,10 @@ def read_in_steps(start: Callable[[InProcess], Listing | LongScan], node: InProc
     until(partial(reading.step, SLICE))
 
 
-def rotate_digest(node: InProcess) -> None:
+def rotate_digest(node: InProcess, stamp_ms: int = START_MS) -> None:
     position = SLOT * LISTS
     while position // LISTS == SLOT:
-        position = Reading(node.databases, START_MS, 1).rotate(position, NEWEST_LEVEL)
+        position = Reading(node.databases, stamp_ms, 1).rotate(position, NEWEST_LEVEL)
         pause()
 
 
@@ -214,6 +214,7 @@ WORK = {
     "log's time goes back": internal(clocks._back, LATER_MS, START_MS),
     "import releases expiry times": internal(importing.release, SLOT),
     "digest": rotate_digest,
+    "digest of expired keys": partial(rotate_digest, stamp_ms=LATER_MS),
     "slot move": move_slot,
     "flush": flush,
     "active expiry": expire,
