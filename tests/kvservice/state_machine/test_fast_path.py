@@ -10,7 +10,7 @@ import pytest
 from kvservice.commands.strings.strings import set_pairs
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.listeners import Interest
-from kvservice.keyspace.slots import prefetched_value, slot_of
+from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import compact
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
@@ -24,14 +24,14 @@ TEXTS = [b"", b"-", b"-0", b"007", b"+5", b" 5", b"5 ", b"1.0", b"\r\n", *[b"%d"
 
 
 class Saver:
-    """Records what a snapshot would keep: each slot as it was before its first change."""
+    """Records what a snapshot would keep: each key as it was before its first change."""
 
     def __init__(self, db: Database) -> None:
         self.db = db
-        self.kept: dict[int, dict[bytes, object]] = {}
+        self.kept: dict[tuple[int, bytes], object] = {}
 
-    def save_before(self, slot: int, _key: bytes) -> None:
-        self.kept.setdefault(slot, dict(self.db.values[slot]))
+    def save_before(self, slot: int, key: bytes) -> None:
+        self.kept.setdefault((slot, key), (self.db.stored(key), self.db.stored_expiry(key)))
 
 
 def some_key(rng: random.Random) -> bytes:
@@ -64,14 +64,11 @@ def mset(db: Database, commands: list[list[bytes]]) -> None:
 
 
 def accounts(db: Database) -> tuple[object, ...]:
-    return db.key_count, db.bytes_used, db.expiry_count, sorted(db.large_slots), db.expires
+    return db.key_count, db.bytes_used, db.expiry_count
 
 
-def has_same_values(ours: Database, theirs: Database) -> bool:
-    return all(
-        a == b and list(a) == list(b) and list(map(type, a.values())) == list(map(type, b.values()))
-        for a, b in zip(ours.values, theirs.values, strict=True)
-    )
+def content(db: Database) -> dict[bytes, object]:
+    return {key: (type(db.table[key]), db.table[key], db.stored_expiry(key)) for key in db.table}
 
 
 @pytest.mark.slow
@@ -100,8 +97,7 @@ def test_set_commands_leave_same_data_and_counters_as_the_database(seed: int, wa
         assert accounts(ours) == accounts(general)
         if turn % 3 == 0:
             assert ours.saver.kept == general.saver.kept
-    assert has_same_values(ours, general)
-    assert len(ours.large_slots) == 1
+    assert content(ours) == content(general)
 
 
 @pytest.mark.slow
@@ -131,8 +127,8 @@ def test_sets_of_keys_with_ttls_leave_same_data_counters_and_ttls_as_the_databas
         assert ours.changes == general.changes
         if turn % 3 == 0:
             assert ours.saver.kept == general.saver.kept
-    assert has_same_values(ours, general)
-    assert sorted(ours.expiry.passed(10**12, 10**6)) == sorted(general.expiry.passed(10**12, 10**6))
+    assert content(ours) == content(general)
+    assert sorted(ours.table.due(10**12, 10**6)) == sorted(general.table.due(10**12, 10**6))
 
 
 class Watch:
@@ -168,13 +164,3 @@ def test_slot_is_the_crc16_of_the_hash_tag_or_else_of_the_key() -> None:
         key = bytes(rng.choices(b"ab{}\0\xff", k=rng.randrange(12)))
         tag, closing, _rest = key.partition(b"{")[2].partition(b"}")
         assert slot_of(key) == crc_hqx(tag if tag and closing else key, 0) % 16384
-
-
-@pytest.mark.parametrize("count", [0, 5, 80, 1000, 70_000])
-def test_prefetch_finds_the_values_in_a_dict_of_any_size(count: int) -> None:
-    values = {b"k%d" % number: number for number in range(count)}
-    for number in range(0, count, 3):
-        del values[b"k%d" % number]
-    found = {key: value for number in range(count + 9) if (value := prefetched_value(values, key := b"k%d" % number))}
-    assert found.items() <= values.items()
-    assert len(found) >= len(values) // 2

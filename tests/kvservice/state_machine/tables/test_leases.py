@@ -151,6 +151,7 @@ def test_lease_renewal_triggers_no_keyspace_events_and_no_watch_abort(owner: Own
     owner.attach("k")
     heard: list[bytes] = []
     owner.run("CONFIG SET notify-keyspace-events KEA")
+    owner.node.run(owner.node.peer(), "PSUBSCRIBE *")
     owner.node.machine.context.publish = lambda _kind, channel, _message: heard.append(channel)
     watching = owner.node.peer()
     owner.node.run(watching, "WATCH k")
