@@ -152,9 +152,10 @@ class SnapshotWalk:
         self._is_saved[slot] = is_saved
 
     def _after_many_copied(self) -> None:
-        # A flushed table never changes again, so writes to its successor need not copy it.
-        in_use = {id(db.table) for db in self._databases.values()}
-        self._exposed = [(index, walk) for index, walk in self._exposed if id(walk.table) in in_use]
+        # A retired table never changes again, so writes to its successor need not copy it. It is not enough that no
+        # database has the table: a script's flush only moves it aside, and may be undone (state_machine/journal).
+        retired = {id(table) for db in self._databases.values() for table in db.retired}
+        self._exposed = [(index, walk) for index, walk in self._exposed if id(walk.table) not in retired]
         if len(self._kept) > 2 * len(self._walks):
             self.on_many_copied()
 

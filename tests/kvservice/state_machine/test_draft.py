@@ -20,6 +20,7 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.state_machine.draft import Draft, NotForDrafts
 from kvservice.state_machine.journal import Journal, UnsavedKey
 from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.snapshot import MANY_BUCKETS
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.registry import TABLE_FORMATS
 from tests.harness.sizes import sized
@@ -288,6 +289,21 @@ def test_running_snapshot_contains_no_uncommitted_script_writes():
     saved = chunks(walk)
     assert b"old" in saved
     assert b"uncommitted" not in saved
+
+
+@pytest.mark.parametrize("line", ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1"])
+def test_running_snapshot_keeps_old_values_of_keys_that_an_abandoned_script_has_moved_aside(line):
+    keys = [b"key:%d" % number for number in range(4 * MANY_BUCKETS)]
+    leader = Observed(new_machine())
+    leader.apply(START_MS, [[b"SET", key, b"old"] for key in keys])
+    machine = leader.machine
+    walk, draft = machine.begin_walk(), Draft(machine, machine.new_context())
+    draft.begin(START_MS, follows_watches=False)
+    with draft.open():
+        run_on(draft, [words(line), *[[b"SET", key, b"uncommitted"] for key in keys[::2]]])
+    draft.finish()
+    leader.apply(START_MS, [[b"SET", key, b"later"] for key in keys])
+    assert chunks(walk).count(b"old") == len(keys)
 
 
 def test_leader_applies_committed_script_writes_without_running_them_again(monkeypatch):
