@@ -38,6 +38,7 @@ from kvservice.state_machine.digest import ChainState
 from kvservice.state_machine.snapshot_values import CHUNK_BYTES, Other, Plain, ValueCopies
 from kvservice.state_machine.tables.registry import CLASSES_BY_CODE, Record, StateTables
 from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
+from kvservice.structures.untracked import untracked
 from replication.feature_level import NEWEST_LEVEL
 
 MANY_BUCKETS: Final = 128
@@ -167,7 +168,7 @@ class SnapshotWalk:
         if values:
             # ``encode`` would return an object with room to spare.
             _encoder.encode_into((index, slot, values, times, None), self._scratch)
-            self._kept.append((len(values), bytes(self._scratch)))
+            self._kept.append(untracked((len(values), bytes(self._scratch))))
         if others:
             self._kept.append(ValueCopies(index, slot, others, self._level))
         count = len(values) + len(others) // 3
