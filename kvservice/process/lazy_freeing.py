@@ -17,6 +17,7 @@ from typing import Final
 from kvservice.keyspace.lazy_free import LongValues, free_slice, has_pending_frees
 from kvservice.keyspace.work_factor import WorkFactor
 from kvservice.observability import allocator
+from kvservice.observability.free_pools import STEP_BYTES, FreePools
 from kvservice.state_machine.machine import Machine
 from persistence.portable import resident_bytes
 
@@ -64,11 +65,24 @@ class LazyFreeing:
         self._peak_bytes = 0
         """The largest size of the data since it last counted as shrunk."""
         self._near_peak_s = 0.0
+        self._pools = FreePools()
+        self._is_taking_pools = False
+        self._highest_bytes = 0
+        """The largest size that the data has ever had."""
 
     def begin(self) -> None:
         """Start freeing if anything is waiting, or if the process has pages that its data no longer needs."""
-        if not self._is_running and (self._is_return_due() or any(map(has_pending_frees, self._databases))):
+        if self._is_running:
+            return
+        if self._is_return_due() or any(map(has_pending_frees, self._databases)):
             self._turn()
+        elif self._room_for_pools < 0:
+            self._adjust_pools()
+
+    @property
+    def _room_for_pools(self) -> int:
+        """Pools are held only for what the data has lost, so that all are in use again when it is as large as ever."""
+        return max(0, self._highest_bytes - self._used_bytes) - self._pools.held_bytes
 
     @property
     def _used_bytes(self) -> int:
@@ -79,13 +93,14 @@ class LazyFreeing:
         overhead_bytes = resident_bytes() - used_bytes
         self._least_overhead_bytes = min(self._least_overhead_bytes, overhead_bytes)
         self._peak_bytes = max(self._peak_bytes, used_bytes)
+        self._highest_bytes = max(self._highest_bytes, used_bytes)
         if self._peak_bytes - used_bytes < max(SHRUNK_BYTES, self._peak_bytes // SHRUNK_SHARE):
             self._near_peak_s = now_s
         # A running snapshot keeps the old values, so their pages are free only after it.
         if self._machine.snapshot is not None:
             return False
         if now_s - self._near_peak_s >= SHRUNK_SECONDS:
-            self._peak_bytes = used_bytes
+            self._peak_bytes, self._is_taking_pools = used_bytes, True
             return True
         growth_bytes = overhead_bytes - self._least_overhead_bytes
         if growth_bytes > max(EXCESS_BYTES, used_bytes // EXCESS_SHARE) and now_s >= self._round_at_s:
@@ -118,6 +133,17 @@ class LazyFreeing:
             self._after(PAUSE_SECONDS, self._turn)
         else:
             allocator.keep_top(False)
+            self._adjust_pools()
+
+    def _adjust_pools(self) -> None:
+        self._is_running = False
+        room_bytes = self._room_for_pools
+        self._is_taking_pools = self._is_taking_pools and room_bytes >= STEP_BYTES and self._pools.take()
+        if room_bytes < 0:
+            self._pools.release()
+        if self._is_taking_pools or room_bytes < 0:
+            self._is_running = True
+            self._after(PAUSE_SECONDS, self._adjust_pools)
 
     def _return_pages(self) -> None:
         if len(self._long_values):
