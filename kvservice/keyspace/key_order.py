@@ -4,8 +4,8 @@ The index is local to a node and is not replicated state. While it exists, the d
 removed key to it; overwriting a key costs nothing.
 
 It is built incrementally by a sample sort: list the keys, choose some as bounds, distribute the keys into
-the partitions between the bounds, sort each partition into a block, and apply the changes made in the meantime. That
-takes half the time of inserting the keys one by one.
+the partitions between the bounds, sort each partition into blocks, and apply the changes made in the meantime. That
+is much faster than inserting the keys one by one.
 
 Guarantees: a complete index has each stored key exactly once.
 Leaves to the caller: dropping an index that has long been unused (dispatch/slicing/key_orders), and freeing it
@@ -19,13 +19,20 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvservice.keyspace.key_table import PLACES, KeyTable
-from kvservice.structures.sorted_keys import BLOCK_KEYS_MAX, BYTES_PER_KEY, SortedKeys
-from kvservice.structures.untracked import untracked
+from kvservice.structures.sorted_keys import (
+    BLOCK_KEYS_MAX,
+    BYTES_PER_KEY,
+    Block,
+    SortedKeys,
+    UnsortedKeys,
+    packed,
+    unpacked,
+)
 
 BLOCK_BYTES: Final = BLOCK_KEYS_MAX * BYTES_PER_KEY
-COLLECTION_BLOCKS: Final = 64
+COLLECTION_BLOCKS: Final = 8
 """Freeing one block of keys takes as long as freeing this many blocks of a collection."""
-PARTITION_KEYS: Final = BLOCK_KEYS_MAX // 2
+PARTITION_KEYS: Final = 256
 PARTITIONS_MAX: Final = 4096
 KEYS_LISTED: Final = 512
 """About so many keys are listed in one step."""
@@ -45,7 +52,7 @@ class KeyOrder(SortedKeys):
 
     def free(self, blocks: int) -> bool:
         """Free part of a dropped index; return whether more is left."""
-        del self.blocks[-max(1, blocks // COLLECTION_BLOCKS) :]
+        self._replace(-max(1, blocks // COLLECTION_BLOCKS), len(self.blocks), [])
         return bool(self.blocks)
 
 
@@ -70,10 +77,10 @@ class KeyOrderBuilder:
         """None once it is listed, because lazy free waits for a table that something refers to."""
         self._place = 0
         """Where the listing goes on."""
-        self._listed: list[list[bytes]] = []
+        self._listed: list[Block] = []
         """Listed keys that are not in a partition yet."""
         self._bounds: list[bytes] | None = None
-        self._partitions: list[list[bytes]] = []
+        self._partitions: list[UnsortedKeys] = []
         """The unsorted partitions, in reverse order: the last has the smallest keys."""
         self._late: dict[bytes, bool] = {}
         """Keys inserted or removed since the build began, and whether each exists now."""
@@ -129,8 +136,7 @@ class KeyOrderBuilder:
             elif self._listed:
                 budget_keys -= self._distribute(self._bounds)
             elif self._partitions:
-                partition = self._partitions.pop()
-                partition.sort()
+                partition = self._partitions.pop().in_order()
                 self.made.append(partition)
                 budget_keys -= len(partition)
             elif self._late:
@@ -143,10 +149,10 @@ class KeyOrderBuilder:
 
     def _list_keys(self, table: KeyTable) -> int:
         first, self._place = self._place, table.advance(self._place, PLACES, KEYS_LISTED)
-        keys = untracked(table.keys_in(first, self._place))
+        keys = table.keys_in(first, self._place)
         if self._place == PLACES:
             self._table = None
-        self._listed.append(keys)
+        self._listed.append(packed(keys))
         self._sample += keys[self._offset :: self._step]
         self._offset = (self._offset - len(keys)) % self._step
         return 1 + len(keys) // 4
@@ -155,11 +161,11 @@ class KeyOrderBuilder:
         """Choose bounds that split the keys into partitions of similar size."""
         self._sample.sort()
         self._bounds = self._sample[SAMPLES_PER_PARTITION::SAMPLES_PER_PARTITION]
-        self._partitions = [untracked([]) for _ in range(len(self._bounds) + 1)]
+        self._partitions = [UnsortedKeys() for _ in range(len(self._bounds) + 1)]
         return len(self._sample)
 
     def _distribute(self, bounds: list[bytes]) -> int:
-        keys = self._listed.pop()
+        keys = unpacked(self._listed.pop())
         partitions = self._partitions
         for key in keys:
             partitions[-1 - bisect_right(bounds, key)].append(key)

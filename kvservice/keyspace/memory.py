@@ -24,6 +24,7 @@ from kvservice.keyspace.database import Database
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost, object_cost
 from kvservice.structures import List
 from kvservice.structures.sorted_keys import BYTES_PER_KEY as BYTES_IN_ORDER
+from kvservice.structures.sorted_keys import copied_bytes
 from replication.feature_level import LEVEL_8
 
 TREE_BYTES_PER_KEY_MAX: Final = 32
@@ -95,7 +96,7 @@ class MemoryMeter:
             sample = [db.table.key_at(rank) for rank in ranks]
             extra_bytes = sum([_saved_bytes(db, key) for key in sample])
             if not is_released:
-                extra_bytes = min(extra_bytes, sum([object_cost(len(key)) for key in sample]))
+                extra_bytes = min(extra_bytes, copied_bytes(sample))
             size += extra_bytes * db.key_count // len(sample)
         self.extra_key_bytes = max(0, size) // max(1, keys)
 

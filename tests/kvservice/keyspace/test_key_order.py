@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from random import Random
 
 import pytest
@@ -17,6 +18,7 @@ from kvservice.keyspace.memory import MemoryMeter
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.table import Args
+from kvservice.structures.sorted_keys import unpacked
 from tests.kvservice.commands.strategies import EVERY_COMMAND, WIPERS, stores, whole_pool_of
 from tests.kvservice.fake_node import START_MS, FakeNode
 
@@ -28,7 +30,7 @@ def check(db: Database) -> None:
     """Check that a fully built index has exactly the stored keys."""
     assert isinstance(db.order, KeyOrder)
     stored = list(db.table)
-    ordered = [key for block in db.order.blocks for key in block]
+    ordered = [key for block in db.order.blocks for key in unpacked(block)]
     assert ordered == sorted(stored)
 
 
@@ -162,6 +164,21 @@ def test_sorted_key_index_is_correct_after_state_machine_is_replaced() -> None:
         ours.databases[0].in_order(1_000_000)
         check(ours.databases[0])
         assert ours.databases[0].key_count == 2
+
+
+@pytest.mark.parametrize("key_bytes", [16, 400])
+def test_sorted_key_index_takes_less_memory_than_the_keys_also_while_it_is_built(key_bytes: int) -> None:
+    db = FakeNode().machine.databases[0]
+    for number in range(30_000):
+        db.set(b"%0*d" % (key_bytes, number), 1)
+    tracemalloc.start()
+    try:
+        db.in_order(1_000_000)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 30 * db.key_count < db.bytes_used
+    check(db)
 
 
 def test_sorted_key_index_is_counted_in_used_memory() -> None:

@@ -114,7 +114,7 @@ def test_key_copies_of_sorted_index_count_but_never_more_than_in_the_last_releas
     meter.refresh(LEVEL_8 - 1)
     held = meter.used_bytes
     meter.refresh(LEVEL_8)
-    assert min(held, plain + (9 + 64) * count) <= meter.used_bytes <= held
+    assert min(held, plain + 9 * count + sum(map(len, db.table)) - count) <= meter.used_bytes <= held
     db.drop_order()
     meter.refresh(LEVEL_8)
     assert meter.used_bytes == plain

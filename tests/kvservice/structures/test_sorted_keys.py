@@ -7,14 +7,14 @@ import random
 import pytest
 
 from kvservice.structures import sorted_keys
-from kvservice.structures.sorted_keys import SortedKeys
+from kvservice.structures.sorted_keys import SortedKeys, UnsortedKeys, unpacked
 
 
 def check(ours: SortedKeys, model: set[bytes], rng: random.Random) -> None:
     """Compare everything, and some ranges from both ends."""
     whole = sorted(model)
-    assert [key for block in ours.blocks for key in block] == whole
-    assert all(0 < len(block) <= sorted_keys.BLOCK_KEYS_MAX for block in ours.blocks)
+    assert [key for block in ours.blocks for key in unpacked(block)] == whole
+    assert all(0 < len(unpacked(block)) <= sorted_keys.BLOCK_KEYS_MAX for block in ours.blocks)
     assert len(ours.blocks) <= 1 + 4 * len(whole) // sorted_keys.BLOCK_KEYS_MAX * 2 + 1, "blocks are not left empty"
     for _ in range(5):
         first, end = some_key(rng), rng.choice([None, some_key(rng)])
@@ -25,7 +25,8 @@ def check(ours: SortedKeys, model: set[bytes], rng: random.Random) -> None:
 
 
 def some_key(rng: random.Random) -> bytes:
-    return rng.choice([b"", b"\xff", b"%d" % rng.randrange(900), b"%d\x00" % rng.randrange(900)])
+    number = b"%d" % rng.randrange(900)
+    return rng.choice([b"", b"\xff", number, number + b"\x00", number.ljust(600, b".")])
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -54,12 +55,16 @@ def test_sorted_key_index_matches_sorted_python_list_under_random_operations(
         check(ours, model, rng)
 
 
-def test_sorted_key_index_keeps_original_object_when_equal_key_is_added_again() -> None:
-    ours = SortedKeys()
-    old, new = bytes(bytearray(b"key")), bytes(bytearray(b"key"))
-    ours.add(old)
+def test_sorted_key_index_does_not_copy_long_keys() -> None:
+    ours, unsorted = SortedKeys(), UnsortedKeys()
+    old, new = bytes(1000), bytes(1000)
+    for key in (b"b", old, b"", b"a"):
+        unsorted.append(key)
+    ours.append(unsorted.in_order())
     ours.add(new)
-    assert ours.blocks[0][0] is old
+    found = ours.from_first(b"", None, 10)
+    assert found == [b"", old, b"a", b"b"]
+    assert found[1] is old
 
 
 def test_sorted_key_index_fills_its_blocks_completely_when_keys_are_added_in_order() -> None:

@@ -52,7 +52,6 @@ def test_garbage_collector_visits_few_keys_of_database_or_snapshot(ours: InProce
     assert db.key_count == KEYS
     while db.in_order(KEYS) is None:
         pass
-    # The sorted index lists the last key of each of its blocks.
     assert keys_that_the_collector_visits(db) < KEYS // 50
     walk, loaded = SnapshotWalk(ours.databases), InProcess()
     for key in db.table:
