@@ -19,8 +19,8 @@ from typing import Final
 
 from persistence.portable import resident_bytes
 
-BLOCK_BYTES: Final = 512
-"""The largest block that comes from a pool."""
+BLOCK_BYTES: Final = 480
+"""Large blocks that leave little of a pool unused, so that less than a block lies between those of two pools."""
 STEP_BLOCKS: Final = 1024
 """About a millisecond of work."""
 STEP_BYTES: Final = STEP_BLOCKS * BLOCK_BYTES
@@ -71,16 +71,17 @@ class FreePools:
 
 
 def _own_pages(blocks: list[int]) -> Iterator[tuple[int, int]]:
-    """Yield the start and end of the pages that adjacent blocks fill."""
+    """Yield the start and end of the pages that hold nothing but these blocks, which are sorted."""
     first = 0
     for at, block in enumerate(blocks, 1):
-        if at < len(blocks) and blocks[at] == block + BLOCK_BYTES:
-            continue
-        start = blocks[first] + -blocks[first] % mmap.PAGESIZE
-        # A pool has blocks of one size and ends with a page, so a rest that is shorter than a block is never used.
         end = block + BLOCK_BYTES
-        rest = -end % mmap.PAGESIZE
-        end += rest if rest < BLOCK_BYTES else rest - mmap.PAGESIZE
+        gap = blocks[at] - end if at < len(blocks) else BLOCK_BYTES
+        if gap == 0:
+            continue
+        # A gap that is too short for a block has no object: only the unused end of a pool, and the next one's header.
+        if gap < BLOCK_BYTES:
+            end += gap
+        start, end = blocks[first] + -blocks[first] % mmap.PAGESIZE, end - end % mmap.PAGESIZE
         if start < end:
             yield start, end
         first = at

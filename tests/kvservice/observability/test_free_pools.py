@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import platform
+import random
+import sys
 
 import pytest
 
-from kvservice.observability.free_pools import FreePools
+from kvservice.observability.free_pools import BLOCK_BYTES, FreePools
 from persistence.portable import resident_bytes
 
 OBJECTS = 200_000
@@ -27,3 +29,19 @@ def test_free_pools_between_live_objects_are_returned_and_can_be_used_again() ->
     while pools.held_bytes:
         pools.release()
     assert texts(1)[::KEPT_SHARE] == kept
+
+
+@pytest.mark.parametrize("object_bytes", [BLOCK_BYTES - 16, BLOCK_BYTES, BLOCK_BYTES + 16])
+@pytest.mark.parametrize("kept_share", [0.01, 0.1, 0.5])
+def test_objects_in_partly_used_pools_stay_intact(object_bytes: int, kept_share: float) -> None:
+    def text(number: int) -> bytes:
+        return bytes([1 + number % 255]) * (object_bytes - sys.getsizeof(b""))
+
+    rng, pools = random.Random(1), FreePools()
+    kept = {number: made for number, made in [*enumerate(map(text, range(20_000)))] if rng.random() < kept_share}
+    for _ in range(40):
+        pools.take()
+    assert all(made == text(number) for number, made in kept.items())
+    while pools.held_bytes:
+        pools.release()
+    assert all(made == text(number) for number, made in kept.items())
