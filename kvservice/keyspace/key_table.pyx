@@ -12,6 +12,8 @@ Leaves to the caller: depending neither on the order of keys nor on the bounds o
 nor on the identity of a short string or an integer, which is made anew for each lookup.
 """
 
+import os
+
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.long cimport PyLong_AsLongLongAndOverflow
@@ -45,6 +47,8 @@ BUCKET_KEYS_MAX = BUCKET_CAPACITY
 CHILDREN_MAX = 64
 
 cdef PyHash_FuncDef* hash_function = PyHash_GetFuncDef()
+# Python's own secret is known to everyone if PYTHONHASHSEED is set. An odd factor keeps different hashes different.
+cdef uint64_t secret = int.from_bytes(os.urandom(8)) | 1
 
 include "key_table_records.pxi"
 include "key_table_buckets.pxi"

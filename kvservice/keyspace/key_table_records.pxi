@@ -22,8 +22,9 @@ cdef packed struct LongKey:  # With its hashes, so that splitting a bucket does 
 
 
 cdef inline uint64_t hash_at(const char* key, Py_ssize_t size) noexcept:
-    """Return Python's hash of a text: SipHash, with a key that each process draws at random."""
-    return <uint64_t>hash_function.hash(key, size)
+    """Return Python's hash of a text, which is SipHash, mixed with the secret of this process."""
+    cdef uint64_t product = <uint64_t>hash_function.hash(key, size) * secret
+    return product ^ product >> 32
 
 
 cdef inline uint64_t place_from(uint64_t slot, uint64_t crc, uint64_t hash) noexcept:

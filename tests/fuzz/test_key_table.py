@@ -1,6 +1,7 @@
 """The table of keys gets random operations, with random limits and kinds of keys, and must answer as a dict does.
 
-TEST_FUZZ_SECONDS and TEST_FUZZ_SEED apply as in test_parsers.py. To repeat a run, PYTHONHASHSEED must be the same too.
+TEST_FUZZ_SECONDS and TEST_FUZZ_SEED apply as in test_parsers.py. The table's secret differs in each process, so
+a failure with colliding keys may take several runs to repeat.
 """
 
 from __future__ import annotations

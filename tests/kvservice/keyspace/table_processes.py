@@ -9,6 +9,7 @@ from itertools import count
 from random import Random
 from typing import Any
 
+from kvservice.keyspace.key_table import KeyTable
 from kvservice.keyspace.slots import slot_of
 from kvservice.state_machine.digest import LISTS, Reading
 from replication.feature_level import NEWEST_LEVEL
@@ -79,6 +80,10 @@ def print_replies(limits: int) -> None:
             reading = Reading(node.databases, node.clock.stamp_ms, index)
             position = reading.rotate(position, NEWEST_LEVEL)
             print(position, reading.total)
+
+
+def print_places() -> None:
+    print([KeyTable().place_of(key) for key in (b"a", b"b", b"c")])
 
 
 if __name__ == "__main__":

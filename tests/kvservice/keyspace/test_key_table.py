@@ -68,6 +68,11 @@ def test_failed_allocation_leaves_the_keys_unchanged():
 
 
 @pytest.mark.slow
+def test_places_of_keys_are_secret_even_with_a_fixed_hash_seed():
+    assert in_process("print_places") != in_process("print_places")
+
+
+@pytest.mark.slow
 def test_replies_scan_pages_and_digests_depend_neither_on_the_secret_nor_on_the_buckets():
     first, *others = (in_process("print_replies", limits, hash_seed=seed) for seed, limits in ((1, 0), (2, 0), (3, 3)))
     assert all(first == other for other in others)
