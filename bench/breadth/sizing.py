@@ -20,7 +20,7 @@ COLUMNS: Final = ["Data", "Keys", "`used_memory`, MiB", "Resident, MiB", "Bytes 
 DEPTH: Final = 64
 FREEING_SECONDS_MAX: Final = 120
 RETURN_SECONDS: Final = 2
-"""A node returns free pages within this time (kvservice/process/lazy_freeing)."""
+"""A node begins to return free pages within this time, and goes on in steps (kvservice/process/lazy_freeing)."""
 MIB: Final = 2**20
 
 
@@ -57,9 +57,9 @@ def _figure(server: Redan, field: str) -> int:
 def _flushed_bytes(server: Redan) -> int:
     with server.client() as client:
         client.call(b"FLUSHALL")
-    for _ in range(FREEING_SECONDS_MAX):
-        if not _figure(server, "lazyfree_pending_objects"):
-            time.sleep(RETURN_SECONDS)
+    for _ in range(FREEING_SECONDS_MAX // RETURN_SECONDS):
+        is_freed, before_bytes = not _figure(server, "lazyfree_pending_objects"), server.rss_bytes()
+        time.sleep(RETURN_SECONDS)
+        if is_freed and server.rss_bytes() > before_bytes - MIB:
             return server.rss_bytes()
-        time.sleep(1)
     raise CaseError("the flushed keys are not freed")
