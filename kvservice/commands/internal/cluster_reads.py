@@ -33,7 +33,7 @@ def count_in_slot(ctx: Context, args: Args) -> Reply:
 def keys_in_slot(ctx: Context, args: Args) -> Reply:
     """Return up to a given number of unexpired keys of a slot."""
     db, wanted, seen = ctx.db, int(args[2]), 0
-    live: list[bytes] = []
+    live: list[Reply] = []
     for keys in paced(db.batches(int(args[1]))):
         if len(live) >= wanted:
             break
