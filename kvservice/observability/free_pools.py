@@ -15,6 +15,7 @@ import ctypes
 import mmap
 from array import array
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final
 
 from persistence.portable import resident_bytes
@@ -22,8 +23,10 @@ from persistence.portable import resident_bytes
 BLOCK_BYTES: Final = 480
 """Large blocks that leave little of a pool unused, so that less than a block lies between those of two pools."""
 STEP_BLOCKS: Final = 1024
-"""About a millisecond of work."""
+"""One or two milliseconds of work."""
 STEP_BYTES: Final = STEP_BLOCKS * BLOCK_BYTES
+ARENA_STEPS: Final = 3
+"""The pools of an arena come in any order within about so many steps, and a pool's last page needs the next pool."""
 IDLE_STEPS_MAX: Final = 4
 """So many steps in a row without a gain end the search. Fewer may have met the untouched part of an arena."""
 
@@ -53,7 +56,7 @@ class FreePools:
         blocks = array("Q", filter(None, map(_allocate, [BLOCK_BYTES] * STEP_BLOCKS)))
         is_fresh = resident_bytes() - before > STEP_BYTES // 2
         self._steps.append(blocks)
-        spans = [*_own_pages(sorted(blocks))]
+        spans = [*_own_pages(sorted(chain.from_iterable(self._steps[-ARENA_STEPS:])))]
         for start, end in spans:
             _advise(start, end - start, mmap.MADV_DONTNEED)
         self._idle_steps = self._idle_steps + 1 if is_fresh or not spans else 0

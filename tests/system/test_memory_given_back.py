@@ -21,7 +21,7 @@ COUNT = 3000
 KEYS = 1_000_000
 BATCH_KEYS = 2000
 STRING = ("SET", "v" * 64)
-HASH = ("HSET", "name", "n" * 40, "address", "a" * 40)
+HASH = ("HSET", *[word for number in range(5) for word in (f"field{number}", f"value-{number:04}")])
 
 
 def for_each_key(node: ClusterNode, keys: Sequence[bytes], name: str, *rest: str) -> set[bytes]:
@@ -75,7 +75,7 @@ def test_flushall_returns_four_fifths_of_what_small_keys_took(
     with ClusterProcesses(tmp_path, 1, "--fsync", "os") as cluster:
         node = cluster["n1"]
         empty = node.resident_bytes
-        assert for_each_key(node, names(), *write) <= {b"+OK", b":2"}
+        assert for_each_key(node, names(), *write) <= {b"+OK", b":5"}
         growth = node.resident_bytes - empty
         assert 0.8 < used_bytes(node) / growth < 1.2
         with node.client() as client:
