@@ -12,8 +12,6 @@ Leaves to the caller: depending neither on the order of keys nor on the bounds o
 nor on the identity of a short string or an integer, which is made anew for each lookup.
 """
 
-import os
-
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.long cimport PyLong_AsLongLongAndOverflow
@@ -25,6 +23,8 @@ from libc.string cimport memcmp, memcpy, memmove, memset
 
 from kvservice.keyspace.slots cimport crc32_at, slot_at
 from kvservice.keyspace.values cimport INTEGER_BYTES, SHORT_KEY_BYTES_MAX, SHORT_VALUE_BYTES_MAX, cost_of, short_cost
+
+from kvservice.security.hash_secret import HASH_SECRET
 
 cdef extern from "Python.h":
     ctypedef struct PyHash_FuncDef:
@@ -47,8 +47,7 @@ BUCKET_KEYS_MAX = BUCKET_CAPACITY
 CHILDREN_MAX = 64
 
 cdef PyHash_FuncDef* hash_function = PyHash_GetFuncDef()
-# Python's own secret is known to everyone if PYTHONHASHSEED is set. An odd factor keeps different hashes different.
-cdef uint64_t secret = int.from_bytes(os.urandom(8)) | 1
+cdef uint64_t secret = HASH_SECRET | 1  # An odd factor keeps different hashes different.
 
 include "key_table_records.pxi"
 include "key_table_buckets.pxi"
