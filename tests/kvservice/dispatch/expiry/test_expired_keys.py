@@ -27,6 +27,7 @@ def listen(ticker: Ticker, letters: str = "Ex") -> list[Heard]:
 
 def hearing(machine: Machine) -> list[Heard]:
     heard: list[Heard] = []
+    machine.notifications.subscribed = None  # or else nothing is published without subscribers
     machine.context.publish = lambda _kind, channel, message: heard.append((channel, message))
     return heard
 
