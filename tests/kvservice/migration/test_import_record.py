@@ -236,7 +236,7 @@ def test_documented_migration_steps_work_for_primary_under_sentinel(node: Node, 
 @pytest.mark.nightly
 @pytest.mark.parametrize("is_file", [True, False])
 def test_import_warns_about_evictions_and_reports_their_count(source: Server, tmp_path: Path, is_file: bool) -> None:
-    source("DEBUG POPULATE 40000 key 100")
+    source("DEBUG POPULATE 80000 key 100")
     source("SAVE")
     (tmp_path / "node").mkdir()
     options = ("--maxmemory", "7mb", "--maxmemory-policy", "allkeys-lru")
@@ -245,7 +245,7 @@ def test_import_warns_about_evictions_and_reports_their_count(source: Server, tm
         assert (ended.code, "keys will be evicted" in ended.said) == (4, True), ended
         evicted = int(re.findall(r"has evicted ([\d,]+)", ended.said.splitlines()[-1])[0].replace(",", ""))
         # The node measures its tables in the background, and may then evict some more.
-        assert 0 < evicted <= 40000 - node("DBSIZE")
+        assert 0 < evicted <= 80000 - node("DBSIZE")
 
 
 def test_import_of_files_renews_its_record_while_it_has_nothing_to_send(node: Node, monkeypatch) -> None:
