@@ -32,6 +32,7 @@ OWNED = {
     "home",
     "promote_learners",
     "read_replica",
+    "leader_priority",
     "requirepass",
     "protected_mode",
     "cluster_secret",

@@ -44,14 +44,14 @@ name_argument = click.argument("name", help="Name of the node.")
 @connects
 def status(connection: Connection, output: OutputFormat, timeout: float) -> None:
     """Show each member's status, as reported by itself and by the leader; exit code 1 if something is wrong."""
-    from kvservice.cluster.overview import HEADINGS, overview
+    from kvservice.cluster.overview import overview
 
     seen = attempt(lambda: overview(connection.cluster_client(timeout), connection.endpoints))
     if output == "json":
         print(json.dumps(seen.as_json(), indent=2))
     else:
         print(printable(f"cluster {seen.cluster_id}, {'leader ' + seen.leader if seen.leader else 'no leader'}"))
-        print(table(HEADINGS, seen.rows()))
+        print(table(seen.headings(), seen.rows()))
         for line in seen.verdict_lines():
             print(printable(line))
     for problem in seen.problems:
@@ -122,19 +122,24 @@ def remove(connection: Connection, name: str, force: bool, output: OutputFormat,
 
 
 @app.command(epilog=examples("redan ctl transfer", "redan ctl transfer n3"))
-@click.argument("name", metavar="[NAME]", default="", help="The new leader; by default the most up-to-date voter.")
+@click.argument(
+    "name", metavar="[NAME]", default="", help="The new leader; by default the up-to-date voter of highest priority."
+)
 @output_option
 @timeout_option(default="20s")
 @connects
 def transfer(connection: Connection, name: str, output: OutputFormat, timeout: float) -> None:
-    """Transfer leadership to another voter."""
+    """Transfer leadership to another voter. If a voter has a higher priority, it takes over after 5 minutes."""
     from redan.cluster.v1 import cluster_pb2
 
     request = cluster_pb2.TransferLeadershipRequest(name=checked(parse_member_name, name) if name else "")
     client = connection.cluster_client(timeout)
     response = attempt(lambda: client.call("TransferLeadership", request))
     if output == "json":
-        print(json.dumps({"leader": response.leader, "term": response.term}))
+        print(json.dumps({"leader": response.leader, "term": response.term, "preferred": response.preferred}))
+    elif response.preferred:
+        later = f"{response.preferred} has a higher leader_priority, and takes over after 5 minutes if it is fit"
+        print(printable(f"{response.leader} leads; {later}"))
     else:
         print(printable(f"{response.leader} leads"))
 
@@ -171,7 +176,7 @@ def attempt(call: Any) -> Any:
 
 def _print_members(rows: Any, output_format: OutputFormat) -> None:
     if output_format == "json":
-        keys = ("name", "voter", "leader", "peer_address", "resp_address", "grpc_address")
+        keys = ("name", "voter", "leader", "peer_address", "resp_address", "grpc_address", "leader_priority")
         print(json.dumps([{key: getattr(row, key) for key in keys} for row in rows], indent=2))
         return
     lines = [

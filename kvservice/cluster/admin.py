@@ -28,12 +28,12 @@ from kvservice.cluster.errors import (
 )
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_access import refusal_of_addresses
+from kvservice.cluster.priority import is_changing
 from kvservice.dispatch.batch import Batch
 from kvservice.errors import CommitTimeout, LeadershipLost, NotAppliedError, Overloaded, RedanError, ShuttingDown
 from kvservice.settings.config import Config
 from replication import errors as replication_errors
 from replication.core import membership
-from replication.core.leader import successor
 from replication.core.membership import Change, ChangeKind, Refusal
 from replication.core.messages import EntryKind
 from replication.core.raft import Raft
@@ -84,7 +84,7 @@ class Administration:
         self._require_sound(name)
         await self._until_caught_up(node, name, catch_up_seconds)
         # The automatic promotion may have come first, or be under way.
-        await _until(lambda: not node.is_leader or not _is_changing(node.raft), COMMIT_SECONDS)
+        await _until(lambda: not node.is_leader or not is_changing(node.raft), COMMIT_SECONDS)
         if self._has_vote(name):
             await self._until_known(node)
         else:
@@ -114,7 +114,7 @@ class Administration:
         await self._change(node, Change(ChangeKind.REMOVE, name))
 
     async def transfer(self, to: str) -> str:
-        """Transfer leadership to ``to``, or to the most up-to-date voter if it is ""; return the new leader's name."""
+        """Transfer leadership to ``to``, or to the best successor if it is ""; return the new leader's name."""
         node = self._leading()
         target = to or successor_of(self._members, node.raft)
         if not target:
@@ -140,6 +140,13 @@ class Administration:
         if node.leader_id != target:
             raise TransferFailed(f"{target} did not take over; {self._leads(node)}")
         return target
+
+    def keep(self, leader: str) -> str:
+        """Let an operator's choice outweigh priorities for a while; return the voter of highest priority above it."""
+        members = self._members
+        members.keep_leader()
+        preferred = max((leader, *members.configuration.voters), key=members.priority_of)
+        return "" if preferred == leader else preferred
 
     def _leads(self, node: Node) -> str:
         return f"{node.leader_id} leads" if node.leader_id else "nobody leads now"
@@ -257,11 +264,7 @@ class Administration:
 
 def successor_of(members: Members, raft: Raft) -> str:
     """Return the best other voter that responds and is not contained; "" if there is none."""
-    return successor(raft, members.is_contained)
-
-
-def _is_changing(raft: Raft) -> bool:
-    return raft.configuration.is_joint or raft.log.applied < raft.pending_configuration_index
+    return members.successor(raft, members.is_contained)
 
 
 async def _until(condition: Callable[[], bool], seconds: float) -> bool:

@@ -25,6 +25,7 @@ from msgspec import DecodeError, Struct, msgpack
 from msgspec.structs import replace
 
 from kvservice.cluster.errors import Diverged
+from kvservice.cluster.priority import Successor
 from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.cluster.standing import Standing, last_equal_index, standing_of
 from kvservice.commands.internal.blocked_clients import UNWAIT_NODE
@@ -125,6 +126,8 @@ class Containment:
         self._lock_calls = lock_calls
         self._divergence = divergence
         self._node = node
+        self.successor: Successor = successor
+        """cluster/group replaces it with the one that knows the priorities."""
         self._files = files
         self._other_refusal = other_refusal
         self._on_failed = on_failed
@@ -327,11 +330,11 @@ class Containment:
                 session.close(after_replies=False)
 
     def hand_over(self) -> None:
-        """If this node is a contained leader, transfer leadership to the most up-to-date voter that still serves."""
+        """If this node is a contained leader, transfer leadership to the best voter that still serves."""
         node = self._node
         if not self.status.is_contained or not node.is_leader or node.raft.transferee is not None:
             return
-        if target := successor(node.raft, self.is_contained):
+        if target := self.successor(node.raft, self.is_contained):
             with suppress(ReplicationError):
                 node.transfer(target)
 

@@ -12,6 +12,8 @@ dispatch/limits/index_writers.
 The condition also carries the node's wall clock (replication/log_time). A leader whose clock is wrong hands over to a
 fit voter. It is not unfit itself, because it stamps entries with the majority's time, and so no election waits for it.
 
+A leader with none of these faults hands over to a fit voter of higher priority, when cluster/priority says so.
+
 Guarantees: Raft's safety never depends on this. A leader hands over only if a majority can store its votes. Slowness
 moves the leadership at most once in QUIET_MS, and lag never undoes a transfer. A member whose version sends no
 condition, or no lag, counts as healthy while it responds.
@@ -27,6 +29,7 @@ from typing import Final, NamedTuple
 from msgspec import DecodeError, Struct, field, msgpack
 from msgspec.structs import replace
 
+from kvservice.cluster.priority import NO_CANDIDACY, Candidacy, Priorities
 from kvservice.cluster.round_trips import RoundTrips
 from kvservice.dispatch.execution.lag import BEHIND_MS, MEASURE_MS, NO_LAG, UNKNOWN_LAG, Lag, LagReport
 from kvservice.dispatch.forwarding.forwarder import Forwarder
@@ -39,7 +42,6 @@ from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
-from replication.core.leader import successor
 from replication.core.quorum import is_granted
 from replication.member_clocks import CLOSE_MS
 from replication.node import TICK_MS, Node
@@ -95,6 +97,7 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     clock_ms: int = 0
     """The wall clock when the condition was sent; 0 from a version that does not report it."""
     is_clock_off: bool = False
+    candidacy: Candidacy = NO_CANDIDACY
 
     @property
     def may_be_hung(self) -> bool:
@@ -121,6 +124,7 @@ class Resources(NamedTuple):
     run_queue_seconds: float = 0.0
     """How long the event loop has waited for a processor."""
     cores_max: float = 1.0
+    is_short_of_memory: bool = False
 
 
 def available_cores(before: Resources, now: Resources) -> float:
@@ -185,6 +189,8 @@ class Fitness:
         """The commit index at the previous check."""
         self._last_leader = ""
         self._lag_due_ms = 0
+        self._is_stopping = False
+        self.priorities = Priorities(config.leader_priority, node.raft, now_ms)
         self.flow_control = FlowControl(config, machine, timers, throttle, lag, node)
         index_writers.deciding_backlogs_ms = self._deciding_index_backlogs_ms
 
@@ -218,6 +224,7 @@ class Fitness:
             self._peers.pop(peer, None)
             return
         self._peers[peer] = self._checks, condition
+        self.priorities.received(peer, condition.candidacy)
         now_ms, echo_ms = self._now_ms(), condition.echoes_ms.get(self._raft.name)
         self._round_trips.received(peer, condition.sent_ms, echo_ms, now_ms)
         # A reading that has waited in a queue would make the peer's clock seem behind, and this node's ahead.
@@ -294,6 +301,7 @@ class Fitness:
         node.set_unfit({name for name, its in voters.items() if any(is_far_better(other, its) for other in candidates)})
         self._compare_lags()
         self._adapt_timeouts(voters)
+        self._compare_priorities(voters, resources)
         with_disks = {name for name, condition in voters.items() if not condition.is_disk_hung}
         if not node.is_leader or raft.name not in raft.unfit:
             self._fit_at_ms = self._now_ms()
@@ -304,6 +312,7 @@ class Fitness:
         elif self._now_ms() - self._clock_right_at_ms >= CLOCK_OFF_FOR_MS:
             self._hand_over_clock(voters)
         if node.is_leader:
+            self._hand_over_for_priority(voters)
             is_able = self._is_majority(with_disks & {raft.name, *self._peers})
             if node.progress_age_ms >= (REFUSE_WRITES_MS if is_able else HUNG_MS):
                 self._stall()
@@ -314,6 +323,18 @@ class Fitness:
     def set_disk_full(self, is_full: bool) -> None:
         """Change this node's condition at once, because the leader must soon stop sending it more data."""
         self._own = replace(self._own, is_disk_full=is_full)
+
+    def set_stopping(self) -> None:
+        """Change this node's condition at once, so that its priority no longer draws the leadership to it."""
+        self._is_stopping = True
+        if self._own.candidacy.able_ms:
+            self._own = replace(self._own, candidacy=replace(self._own.candidacy, able_ms=0))
+
+    def keep_leader(self) -> None:
+        """Note an operator's choice of the leader, and change this node's condition at once."""
+        self.priorities.keep_leader()
+        if self._own.candidacy != NO_CANDIDACY:
+            self._own = replace(self._own, candidacy=replace(self._own.candidacy, chosen_term=self._raft.term))
 
     def full_disks(self) -> tuple[str, ...]:
         """Return the voters with full disks, if the leader is among them or the others are no majority."""
@@ -371,6 +392,33 @@ class Fitness:
         sync_ms = self._of_fastest_majority({name: its.sync_ms or 0 for name, its in voters.items()}) + TICK_MS
         self._pipeline_parts.set_delays(round_trip_ms, sync_ms)
 
+    def _compare_priorities(self, voters: dict[str, Condition], resources: Resources) -> None:
+        raft, own, status = self._raft, self._own, self._status
+        heard = {peer for peer, (checks, _) in self._peers.items() if self._checks - checks <= CONDITION_CHECKS}
+        serves = status.refusal is None and not (status.is_cut_off or self._node.is_restoring or self._is_stopping)
+        # With most of these it would soon hand over again.
+        has_fault = own.is_disk_full or own.is_clock_off or own.has_handed_over or resources.is_short_of_memory
+        can_vote = not (own.may_be_hung or raft.is_quarantined)
+        candidacy = self.priorities.candidacy(heard, is_able=serves and not has_fault, can_vote=can_vote)
+        self._own = replace(own, candidacy=candidacy)
+
+        def is_fit(peer: str) -> bool:
+            its = voters[peer]
+            is_behind = raft.progress[peer].match < self._committed or its.lag.is_behind(own.lag) or peer in raft.behind
+            return not (is_behind or peer in raft.unfit or is_far_better(own, its) or self._is_contained(peer))
+
+        self.priorities.check(heard, is_fit)
+
+    def _hand_over_for_priority(self, voters: dict[str, Condition]) -> None:
+        node, raft = self._node, self._raft
+        if not node.is_leader or node.is_stalled or raft.transferee is not None or self._now_ms() < self._retry_at_ms:
+            return
+        can_elect = self._is_majority({name for name, its in voters.items() if not its.may_be_hung})
+        if can_elect and (target := self.priorities.due()):
+            self.priorities.asked(target)
+            log.info(Event.LEADER_PREFERRED, successor=target, priority=self.priorities.of(target))
+            node.transfer(target)
+
     def _hand_over(self, voters: dict[str, Condition]) -> None:
         raft, own, now_ms = self._raft, self._own, self._now_ms()
 
@@ -381,7 +429,7 @@ class Fitness:
             is_unable = self._is_contained(peer) or voters[peer].may_be_hung
             return is_behind or is_unable or not is_far_better(voters[peer], own)
 
-        target = successor(raft, is_excluded)
+        target = self.priorities.successor(raft, is_excluded)
         if not target or raft.transferee is not None or now_ms < self._retry_at_ms:
             return
         if own.disk_faults > voters[target].disk_faults:
@@ -410,7 +458,7 @@ class Fitness:
 
         can_elect = self._is_majority({name for name, its in voters.items() if not its.may_be_hung})
         is_due = can_elect and raft.transferee is None and self._now_ms() >= self._retry_at_ms
-        if is_due and (target := successor(raft, is_excluded)):
+        if is_due and (target := self.priorities.successor(raft, is_excluded)):
             self._transfer(target, "its clock is wrong")
 
     def _hand_over_backlog(self) -> None:
@@ -423,7 +471,8 @@ class Fitness:
             lacks_entries = raft.progress[peer].match < raft.term_start_index
             return is_unable or lacks_entries or its.expected_lag.lag_ms + BEHIND_MS > self._own.lag.lag_ms
 
-        if raft.transferee is None and self._now_ms() >= self._retry_at_ms and (target := successor(raft, is_excluded)):
+        is_due = raft.transferee is None and self._now_ms() >= self._retry_at_ms
+        if is_due and (target := self.priorities.successor(raft, is_excluded)):
             self._transfer(target, "it is behind with applying the log")
 
     def _transfer(self, target: str, reason: str) -> None:

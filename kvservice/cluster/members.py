@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from kvservice.cluster.priority import Successor
+from replication.core.leader import successor
 from replication.core.membership import Configuration
 from replication.wiring import unconnected
 
@@ -56,6 +58,10 @@ class Members:
         """Returns whether a member has stopped serving because its state has diverged (cluster/containment)."""
         self.applied_by: Callable[[str], int] = unconnected(lambda _name: 0)
         """Returns an index that a peer has reported as applied (cluster/containment)."""
+        self.priority_of: Callable[[str], int] = unconnected(lambda _name: 0)
+        self.successor: Successor = unconnected(successor)
+        self.keep_leader: Callable[[], None] = unconnected(lambda: None)
+        """For these three, see cluster/priority."""
         self._met: dict[str, Addresses] = {}
 
     @property

@@ -63,8 +63,24 @@ class Overview(NamedTuple):
             lines += [f"    {command}" for command in alarm.commands]
         return lines
 
+    @property
+    def _has_priorities(self) -> bool:
+        return any(map(self._priority_of, self.nodes))
+
+    def _priority_of(self, name: str) -> int:
+        """Return a member's priority by its own word, or else by that of the node that was asked first."""
+        state = self.nodes[name]
+        rows = [*(state.members if state is not None else ()), *self.members.values()]
+        return next((int(row.leader_priority) for row in rows if row.name == name), 0)
+
+    def headings(self) -> tuple[str, ...]:
+        """Return the headings of the table."""
+        return (*HEADINGS, "PRIORITY") if self._has_priorities else HEADINGS
+
     def rows(self) -> list[tuple[str, ...]]:
         """Return the cells of the table, one row a node."""
+        if self._has_priorities:
+            return [(*self._row(name), str(self._priority_of(name))) for name in self.nodes]
         return [self._row(name) for name in self.nodes]
 
     def _row(self, name: str) -> tuple[str, ...]:
@@ -112,6 +128,7 @@ class Overview(NamedTuple):
         if member is not None:
             found |= {"voter": member.voter, "peer_address": member.peer_address}
             found |= {"resp_address": member.resp_address, "grpc_address": member.grpc_address}
+            found |= {"leader_priority": self._priority_of(name)}
         if state is not None:
             keys = ("version", "term", "leader", "last_index", "commit_index", "applied_index", "quarantined")
             found |= {key: getattr(state, key) for key in (*keys, "snapshot_index", "log_bytes")}

@@ -182,7 +182,9 @@ class ClusterService:
         """Make another voter the leader."""
         with self._leader_hint(context):
             leader = await self._administration.transfer(_checked_name(request.name) if request.name else "")
-        return cluster_pb2.TransferLeadershipResponse(header=self._header(), leader=leader, term=self._node().term)
+        return cluster_pb2.TransferLeadershipResponse(
+            header=self._header(), leader=leader, term=self._node().term, preferred=self._administration.keep(leader)
+        )
 
     async def take_snapshot(
         self, _request: cluster_pb2.TakeSnapshotRequest, _context: CallContext
@@ -225,6 +227,7 @@ class ClusterService:
                 resp_address=row.addresses.for_caller(is_tls=by_tls).resp,
                 grpc_address=row.addresses.for_caller(is_tls=by_tls).grpc,
                 leader=row.name == node.leader_id,
+                leader_priority=self._members.priority_of(row.name),
             )
             for row in self._members.rows()
         ]

@@ -201,6 +201,10 @@ class Event(StrEnum):
         "leader_unfit",
         "The leader asks `successor` to take over, because that node is far better; `reason` says why.",
     )
+    LEADER_PREFERRED = (
+        "leader_preferred",
+        "The leader asks `successor` to take over, because that node has a higher `leader_priority`.",
+    )
     WRITES_SLOWED = (
         "writes_slowed",
         "The leader slows writes to the speed at which `member`, which a majority needs, applies them.",

@@ -522,6 +522,7 @@ class Server:
     async def _drain(self) -> None:
         self._is_draining = True
         log.info(Event.DRAIN_STARTED)
+        self.group.announce_stop()
         # After a claim the process starts again, and systemd would kill one that it takes for stopping.
         if self.claims.late is None:
             systemd.notify("STOPPING=1")

@@ -106,6 +106,8 @@ class Host(Generic[P]):
         """How many databases its process has beyond those that every node has. A start never takes one away."""
         self.databases = 0
         """The setting that its last process was started with."""
+        self.leader_priority = 0
+        """Likewise."""
         self.read_modes: list[str] = []
         """The ``read_mode`` of each of its processes so far."""
         self._promised_until_us = 0

@@ -56,6 +56,7 @@ class LastingFaults:
         self._may_fail = (len(self._able) - 1) // 2
         self._first_term = self._term()
         self._terms_max = 0
+        self._handovers_before = world.counts["handovers"]
         self._has_wrong_clock = any(process.node.log_time.off_ms() for process in self._processes())
         self._outage_us_max = OUTAGE_US_MAX
         self._has_majority = True
@@ -79,6 +80,9 @@ class LastingFaults:
             if fault in SHARED_FAULTS or self._inject(fault):
                 world.count(fault)
         self._write_for(length_us)
+        # A handover for priority may be under way. `_check` limits the time without a leader.
+        while self._has_majority and self._handovers() and world.leader() is None:
+            self._write_for(STEP_US)
         if self._waiting is not None:
             self._waiting.stop()
         if not self._has_majority:
@@ -191,9 +195,13 @@ class LastingFaults:
     def _term(self) -> int:
         return max((process.node.term for process in self._processes()), default=0)
 
+    def _handovers(self) -> int:
+        """Return the handovers for priority in this phase, which simulation/preferred_leader limits."""
+        return self._world.counts["handovers"] - self._handovers_before
+
     def _check(self) -> None:
         # A leader whose clock is wrong hands over, even if it has only just been elected.
-        if (terms := self._term() - self._first_term - self._has_wrong_clock) > self._terms_max:
+        if (terms := self._term() - self._first_term - self._has_wrong_clock - self._handovers()) > self._terms_max:
             raise RuleBroken("bounded terms", f"{terms} new terms, where {self._terms_max} would be enough")
         if self._has_majority and (outage_us := self._clock.now_us - self._written_us) > self._outage_us_max:
             raise RuleBroken("progress", f"a majority is able, and no write commits for {outage_us // SECOND_US} s")

@@ -21,7 +21,6 @@ from kvservice.simulation.network import Weather
 from kvservice.simulation.process import NodeHost, Process
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.work import costly_write
-from replication.core.leader import successor
 
 OVERLOADS: Final = ("slow minority", "slow majority")
 STEP_US: Final = 50_000
@@ -54,7 +53,9 @@ class Overload:
         world, random, count = self._world, self._world.random, len(self._followers)
         world.network.weather = Weather()
         self._pass(QUIET_US)
-        if count < 2 or world.leader() is not self._leader:
+        # A voter of higher priority that is not fit yet could take over at any time.
+        is_preferred = all(host.leader_priority <= self._leader.leader_priority for host in self._followers)
+        if count < 2 or world.leader() is not self._leader or not is_preferred:
             return
         world.trace("-- overload: %s", kind)
         world.count(kind)
@@ -139,7 +140,7 @@ class Overload:
         process = _process_of(leader)
         ending = world.random.choice(("stops", "is killed", "loses power"))
         if ending == "stops":
-            world.transfer(leader, successor(process.node.raft))
+            world.transfer(leader, process.fitness.priorities.successor(process.node.raft, lambda _peer: False))
         else:
             if world.random.random() < 0.5:
                 # Only the slow followers get its last entries, and so only they can be elected.

@@ -53,6 +53,9 @@ class Report(NamedTuple):
     fallback_reads: int
     recalls: int
     failure: Failure | None
+    priorities: tuple[int, ...] = ()
+    handovers: int = 0
+    """Attempts to hand over to a voter of higher priority."""
 
     @property
     def speed(self) -> float:
@@ -63,13 +66,14 @@ class Report(NamedTuple):
         """Return the report as one line."""
         faults = ", ".join(f"{kind} {count}" for kind, count in self.faults.items()) or "none"
         undecided = f" ({self.undecided} undecided)" if self.undecided else ""
+        priorities = f"priorities {','.join(map(str, self.priorities))}; handovers {self.handovers}; "
         return (
             f"seed {self.seed}: {'ok' if self.failure is None else 'FAILED'}; "
             f"{self.virtual_seconds / HOUR_SECONDS:.2f} virtual hours of {_counted(self.nodes, 'node')}; "
             f"faults {sum(self.faults.values()):,}: {faults}; "
             f"acknowledged writes checked {self.acknowledged:,}; histories {self.histories:,}{undecided}; "
             f"states compared {self.states_compared:,}; converged {_counted(self.convergences, 'time')}; "
-            f"{_reads_of([self])}"
+            f"{_reads_of([self])}{priorities if self.priorities else ''}"
             f"speed {self.speed:,.0f} x real time"
         )
 
@@ -110,6 +114,8 @@ def simulate(seed: int, virtual_seconds: float, conditions: Conditions = ANY) ->
         fallback_reads=world.counts["fallback reads"],
         recalls=world.counts["recalls"],
         failure=failure,
+        priorities=world.conditions.priorities,
+        handovers=world.counts["handovers"],
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -67,12 +68,21 @@ def test_helm_pod_does_without_cluster_secret_only_if_values_disable_it_and_supp
     assert start.secret_variables({variable: "from extraEnvFrom"}) == {}
 
 
+def test_helm_pod_gets_the_leader_priority_of_its_ordinal() -> None:
+    (container,) = pod_spec_of(one("StatefulSet", "--set", "leaderPriorities={100,0,1}"))["containers"]
+    assert "--leader-priorities=100,0,1" in container["args"]
+    flags = [start.priority_flags(f"r-s1-{ordinal}", "100,0,1") for ordinal in range(4)]
+    assert flags == [["--leader-priority", "100"], [], ["--leader-priority", "1"], []]
+    assert start.priority_flags("r-0", "") == []
+
+
 @pytest.mark.timeout(600)
 def test_helm_pods_bootstrap_cluster_scale_up_and_survive_volume_loss(tmp_path: Path) -> None:
-    options = ("--set", "snapshots.enabled=true")
+    options = ("--set", "snapshots.enabled=true", "--set", "leaderPriorities={0,7}")
     with PodSet(tmp_path, *options) as pods:
         pods.scale(3)
         pods.wait_until_ready()
+        assert [node["leader_priority"] for node in json.loads(ctl(pods, "status", "-o", "json"))["nodes"]] == [0, 7, 0]
         assert pods.pods[0].client().set("kept", "yes")
         assert pods.pods[2].client().get("kept") == b"yes"
         assert pods.pods[2].client().info("cluster") == {"cluster_enabled": 0}

@@ -43,6 +43,7 @@ def refusal(helm: str, *options: str) -> str:
     ("option", "words"),
     [
         ("replicaCount=2", ("replicaCount", "must be one of", "1, 3, 5, 7")),
+        ("leaderPriorities={1,101}", ("leaderPriorities", "100")),
         ("replicaCount=0", ("replicaCount", "1, 3, 5, 7")),
         ("replicaCount=null", ("replicaCount",)),
         ("replicas=3", ("replicas", "not allowed")),

@@ -636,9 +636,11 @@ type Member struct {
 	// Its address for gRPC clients; empty until the responding node has had contact with it.
 	GrpcAddress string `protobuf:"bytes,5,opt,name=grpc_address,json=grpcAddress,proto3" json:"grpc_address,omitempty"`
 	// Whether it is the leader, as far as the responding node knows.
-	Leader        bool `protobuf:"varint,6,opt,name=leader,proto3" json:"leader,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Leader bool `protobuf:"varint,6,opt,name=leader,proto3" json:"leader,omitempty"`
+	// Its setting `leader_priority`; 0 until the responding node has had contact with it.
+	LeaderPriority uint32 `protobuf:"varint,7,opt,name=leader_priority,json=leaderPriority,proto3" json:"leader_priority,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Member) Reset() {
@@ -711,6 +713,13 @@ func (x *Member) GetLeader() bool {
 		return x.Leader
 	}
 	return false
+}
+
+func (x *Member) GetLeaderPriority() uint32 {
+	if x != nil {
+		return x.LeaderPriority
+	}
+	return 0
 }
 
 // The replication progress of another member, as the leader sees it.
@@ -1247,7 +1256,7 @@ func (x *RemoveMemberResponse) GetHeader() *kvv1.ResponseHeader {
 // Asks to transfer leadership.
 type TransferLeadershipRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Name of the voter that should become the leader; empty for the most up-to-date one.
+	// Name of the voter that should become the leader; empty for the up-to-date one with the highest priority.
 	Name          string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1298,7 +1307,9 @@ type TransferLeadershipResponse struct {
 	// Its term.
 	Term uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
 	// The responding node and its log position.
-	Header        *kvv1.ResponseHeader `protobuf:"bytes,3,opt,name=header,proto3" json:"header,omitempty"`
+	Header *kvv1.ResponseHeader `protobuf:"bytes,3,opt,name=header,proto3" json:"header,omitempty"`
+	// A voter with a higher `leader_priority`, to which the leader hands over after 5 minutes; empty if there is none.
+	Preferred     string `protobuf:"bytes,4,opt,name=preferred,proto3" json:"preferred,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1352,6 +1363,13 @@ func (x *TransferLeadershipResponse) GetHeader() *kvv1.ResponseHeader {
 		return x.Header
 	}
 	return nil
+}
+
+func (x *TransferLeadershipResponse) GetPreferred() string {
+	if x != nil {
+		return x.Preferred
+	}
+	return ""
 }
 
 // Asks for a snapshot.
@@ -1497,14 +1515,15 @@ const file_redan_cluster_v1_cluster_proto_rawDesc = "" +
 	"\x05title\x18\x04 \x01(\tR\x05title\x12\x12\n" +
 	"\x04text\x18\x05 \x01(\tR\x04text\x12\x1a\n" +
 	"\bcommands\x18\x06 \x03(\tR\bcommands\x12#\n" +
-	"\rsince_seconds\x18\a \x01(\x03R\fsinceSeconds\"\xb3\x01\n" +
+	"\rsince_seconds\x18\a \x01(\x03R\fsinceSeconds\"\xdc\x01\n" +
 	"\x06Member\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05voter\x18\x02 \x01(\bR\x05voter\x12!\n" +
 	"\fpeer_address\x18\x03 \x01(\tR\vpeerAddress\x12!\n" +
 	"\fresp_address\x18\x04 \x01(\tR\vrespAddress\x12!\n" +
 	"\fgrpc_address\x18\x05 \x01(\tR\vgrpcAddress\x12\x16\n" +
-	"\x06leader\x18\x06 \x01(\bR\x06leader\"\x81\x02\n" +
+	"\x06leader\x18\x06 \x01(\bR\x06leader\x12'\n" +
+	"\x0fleader_priority\x18\a \x01(\rR\x0eleaderPriority\"\x81\x02\n" +
 	"\x04Peer\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1f\n" +
 	"\vmatch_index\x18\x02 \x01(\x04R\n" +
@@ -1539,11 +1558,12 @@ const file_redan_cluster_v1_cluster_proto_rawDesc = "" +
 	"\amembers\x18\x01 \x03(\v2\x18.redan.cluster.v1.MemberR\amembers\x123\n" +
 	"\x06header\x18\x02 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\"/\n" +
 	"\x19TransferLeadershipRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"}\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"\x9b\x01\n" +
 	"\x1aTransferLeadershipResponse\x12\x16\n" +
 	"\x06leader\x18\x01 \x01(\tR\x06leader\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x123\n" +
-	"\x06header\x18\x03 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\"\x15\n" +
+	"\x06header\x18\x03 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x12\x1c\n" +
+	"\tpreferred\x18\x04 \x01(\tR\tpreferred\"\x15\n" +
 	"\x13TakeSnapshotRequest\"\x80\x01\n" +
 	"\x14TakeSnapshotResponse\x12\x1d\n" +
 	"\n" +

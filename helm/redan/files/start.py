@@ -85,6 +85,12 @@ def shard_flags(name: str, shard: int, replicas: int, domain: str) -> list[str]:
     return ["--shard", str(shard), "--home", ",".join(addresses)]
 
 
+def priority_flags(name: str, priorities: str) -> list[str]:
+    """Return the flag for this pod's entry in a list by ordinal. There is none for 0, so that older images start."""
+    priority = dict(enumerate(priorities.split(","))).get(int(name.rpartition("-")[2]))
+    return ["--leader-priority", priority] if priority and priority != "0" else []
+
+
 def secret_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the variables for a release without `clusterSecret`. A secret from `extraEnv` must stay required."""
     from kvservice.settings.config import Config
@@ -228,6 +234,7 @@ def main() -> None:
     parser.add_argument("--replicas-file", required=True, type=Path, help="file with the number of replicas")
     parser.add_argument("--grpc-port", type=int, default=GRPC_PORT, help="where the other nodes are asked")
     parser.add_argument("--shard", type=int, default=0, help="number of the pod's shard")
+    parser.add_argument("--leader-priorities", default="", help="leader_priority of each pod, by ordinal, as 1,1,0")
     parser.add_argument("--cluster-secret-optional", action="store_true", help="do without a secret if none is given")
     arguments = parser.parse_args()
     name = os.environ["REDAN_NAME"]
@@ -249,6 +256,7 @@ def main() -> None:
         command += flags(name, replicas, arguments.domain, members)
     command += ["--promote-learners", "yes"]
     command += shard_flags(name, arguments.shard, replicas, arguments.domain)
+    command += priority_flags(name, arguments.leader_priorities)
     if arguments.cluster_secret_optional:
         os.environ.update(secret_variables(os.environ))
     say(" ".join(command))

@@ -109,6 +109,9 @@ spec:
         {{- with .Shard }}
         - --shard={{ . }}
         {{- end }}
+        {{- with .Values.leaderPriorities }}
+        - --leader-priorities={{ join "," . }}
+        {{- end }}
         {{- if .Values.clientTls.only }}
         - --grpc-port=7443
         {{- end }}

@@ -19,6 +19,7 @@ from kvservice.cli.program import run_command
 from kvservice.cluster import client
 from kvservice.cluster.errors import NotTheLeader
 from kvservice.cluster.overview import Overview
+from kvservice.cluster.priority import CHOSEN_MS
 from kvservice.grpc.status import status_of
 from redan.cluster.v1 import cluster_pb2
 from tests.kvservice.grpc.local_node import serving
@@ -232,6 +233,14 @@ async def test_cli_retries_while_no_leader_is_known(capsys: pytest.CaptureFixtur
     async with stand_in(TransferLeadership=lambda _: answers.pop(0)) as node:
         assert await ctl("transfer", "n2", "--endpoint", node) == 0
     assert capsys.readouterr().out == "n2 leads\n"
+
+
+async def test_cli_says_that_a_voter_of_higher_priority_will_take_over(capsys: pytest.CaptureFixture[str]) -> None:
+    answer = cluster_pb2.TransferLeadershipResponse(leader="n2", preferred="n1")
+    async with stand_in(TransferLeadership=lambda _: answer) as node:
+        assert await ctl("transfer", "n2", "--endpoint", node) == 0
+    later = f"n1 has a higher leader_priority, and takes over after {CHOSEN_MS // 60_000} minutes if it is fit"
+    assert capsys.readouterr().out == f"n2 leads; {later}\n"
 
 
 @pytest.mark.parametrize("command", [("transfer",), ("remove", "n3"), ("add", "n4", "h:1"), ("promote", "n3")])

@@ -17,7 +17,8 @@ def test_cluster_simulator_prints_one_summary_line_per_run(capsys: pytest.Captur
     assert out.count("\n") == 1
     pattern = (
         r"seed 9: ok; \d\.\d\d virtual hours of \d nodes?; faults \d+: .+; acknowledged writes checked [\d,]+; "
-        r"histories \d+; states compared [\d,]+; converged \d+ times?; speed [\d,]+ x real time\n"
+        r"histories \d+; states compared [\d,]+; converged \d+ times?; priorities [\d,]+; handovers \d+; "
+        r"speed [\d,]+ x real time\n"
     )
     assert re.fullmatch(pattern, out), out
 

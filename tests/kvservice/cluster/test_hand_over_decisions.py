@@ -34,7 +34,7 @@ def log(monkeypatch):
 class Member:
     """n1 in the condition ``own``, and n2, n3, ... in ``others``, where None sends nothing. No transfer succeeds."""
 
-    def __init__(self, own, *others, leader="n1"):
+    def __init__(self, own, *others, leader="n1", priority=0):
         self.own = own
         self.others = {f"n{number}": its for number, its in enumerate(others, 2)}
         self.seconds = 0
@@ -51,6 +51,10 @@ class Member:
             transferee=None,
             unfit=(),
             is_transfer=False,
+            is_quarantined=False,
+            term=2,
+            log=SimpleNamespace(applied=9),
+            pending_configuration_index=0,
             term_start_index=9,
             set_delays=Mock(),
         )
@@ -58,6 +62,7 @@ class Member:
             raft=self.raft,
             is_leader=leader == "n1",
             is_stopped=False,
+            is_restoring=False,
             log_time=Mock(reading_ms=lambda: 1, off_ms=lambda: 3_600_000 * self.own.is_clock_off),
             is_stalled=False,
             leader_id=leader,
@@ -72,7 +77,8 @@ class Member:
             stall=lambda: setattr(self.node, "is_stalled", True),
             transfer=lambda to: self.transfers.append((self.seconds, to)),
         )
-        self.replica = Mock(throttle=Mock(rate=0))
+        self.replica = Mock(throttle=Mock(rate=0), status=Mock(refusal=None, is_cut_off=False))
+        self.replica.config.leader_priority = priority
         self.replica.lag.report = lambda: self.own.lag
         self.replica.index_writers.own_backlogs_ms = lambda: self.own.index_backlogs_ms
         self.fitness = Fitness(
@@ -101,7 +107,8 @@ class Member:
             for name, its in self.others.items():
                 if its is not None:
                     self.fitness.received(name, msgpack.encode(its))
-            self.resources = Resources(self.resources.late_seconds + own.is_starved / 2, self.seconds / 8)
+            late_seconds = self.resources.late_seconds + own.is_starved / 2
+            self.resources = self.resources._replace(late_seconds=late_seconds, processor_seconds=self.seconds / 8)
             self.sends_at_once = self.fitness.tick()
             self.fitness.check(self.resources)
         return self

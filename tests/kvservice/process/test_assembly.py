@@ -23,6 +23,8 @@ PLAIN_PLACEHOLDERS = {
     "for_repair", "awaiting_commits", "applying_seconds", "offer_snapshot",
     # Only the simulator replaces the first, and only a node with shards needs the second.
     "measured_ns", "withdraw_relayed",
+    # Only the simulator observes handovers.
+    "on_asked", "on_handover",
 }  # fmt: skip
 
 

@@ -124,20 +124,22 @@ class Alarm(_message.Message):
     def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., level: _Optional[str] = ..., title: _Optional[str] = ..., text: _Optional[str] = ..., commands: _Optional[_Iterable[str]] = ..., since_seconds: _Optional[int] = ...) -> None: ...
 
 class Member(_message.Message):
-    __slots__ = ("name", "voter", "peer_address", "resp_address", "grpc_address", "leader")
+    __slots__ = ("name", "voter", "peer_address", "resp_address", "grpc_address", "leader", "leader_priority")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VOTER_FIELD_NUMBER: _ClassVar[int]
     PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     RESP_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     GRPC_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     LEADER_FIELD_NUMBER: _ClassVar[int]
+    LEADER_PRIORITY_FIELD_NUMBER: _ClassVar[int]
     name: str
     voter: bool
     peer_address: str
     resp_address: str
     grpc_address: str
     leader: bool
-    def __init__(self, name: _Optional[str] = ..., voter: _Optional[bool] = ..., peer_address: _Optional[str] = ..., resp_address: _Optional[str] = ..., grpc_address: _Optional[str] = ..., leader: _Optional[bool] = ...) -> None: ...
+    leader_priority: int
+    def __init__(self, name: _Optional[str] = ..., voter: _Optional[bool] = ..., peer_address: _Optional[str] = ..., resp_address: _Optional[str] = ..., grpc_address: _Optional[str] = ..., leader: _Optional[bool] = ..., leader_priority: _Optional[int] = ...) -> None: ...
 
 class Peer(_message.Message):
     __slots__ = ("name", "match_index", "lag_entries", "state", "active", "digest", "digest_index")
@@ -226,14 +228,16 @@ class TransferLeadershipRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class TransferLeadershipResponse(_message.Message):
-    __slots__ = ("leader", "term", "header")
+    __slots__ = ("leader", "term", "header", "preferred")
     LEADER_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     HEADER_FIELD_NUMBER: _ClassVar[int]
+    PREFERRED_FIELD_NUMBER: _ClassVar[int]
     leader: str
     term: int
     header: _kv_pb2.ResponseHeader
-    def __init__(self, leader: _Optional[str] = ..., term: _Optional[int] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
+    preferred: str
+    def __init__(self, leader: _Optional[str] = ..., term: _Optional[int] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ..., preferred: _Optional[str] = ...) -> None: ...
 
 class TakeSnapshotRequest(_message.Message):
     __slots__ = ()

@@ -128,6 +128,9 @@ pub struct Member {
     /// Whether it is the leader, as far as the responding node knows.
     #[prost(bool, tag = "6")]
     pub leader: bool,
+    /// Its setting `leader_priority`; 0 until the responding node has had contact with it.
+    #[prost(uint32, tag = "7")]
+    pub leader_priority: u32,
 }
 /// The replication progress of another member, as the leader sees it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -233,7 +236,7 @@ pub struct RemoveMemberResponse {
 /// Asks to transfer leadership.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeadershipRequest {
-    /// Name of the voter that should become the leader; empty for the most up-to-date one.
+    /// Name of the voter that should become the leader; empty for the up-to-date one with the highest priority.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
@@ -249,6 +252,9 @@ pub struct TransferLeadershipResponse {
     /// The responding node and its log position.
     #[prost(message, optional, tag = "3")]
     pub header: ::core::option::Option<super::kv::ResponseHeader>,
+    /// A voter with a higher `leader_priority`, to which the leader hands over after 5 minutes; empty if there is none.
+    #[prost(string, tag = "4")]
+    pub preferred: ::prost::alloc::string::String,
 }
 /// Asks for a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

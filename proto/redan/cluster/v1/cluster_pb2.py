@@ -26,7 +26,7 @@ from google.protobuf import duration_pb2 as google_dot_protobuf_dot_duration__pb
 from redan.kv.v1 import kv_pb2 as redan_dot_kv_dot_v1_dot_kv__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1eredan/cluster/v1/cluster.proto\x12\x10redan.cluster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x14redan/kv/v1/kv.proto\"\x0f\n\rStatusRequest\"\xf1\x03\n\x0eStatusResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0f\n\x07version\x18\x03 \x01(\t\x12)\n\x06uptime\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12$\n\x04role\x18\x05 \x01(\x0e\x32\x16.redan.cluster.v1.Role\x12\x0c\n\x04term\x18\x06 \x01(\x04\x12\x0e\n\x06leader\x18\x07 \x01(\t\x12\x12\n\nlast_index\x18\x08 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\t \x01(\x04\x12\x15\n\rapplied_index\x18\n \x01(\x04\x12)\n\x07members\x18\x0b \x03(\x0b\x32\x18.redan.cluster.v1.Member\x12%\n\x05peers\x18\x0c \x03(\x0b\x32\x16.redan.cluster.v1.Peer\x12\x11\n\tnot_ready\x18\r \x03(\t\x12\x13\n\x0bquarantined\x18\x0e \x01(\x08\x12\x16\n\x0esnapshot_index\x18\x0f \x01(\x04\x12\x11\n\tlog_bytes\x18\x10 \x01(\x04\x12+\n\x06header\x18\x11 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\x12*\n\x07verdict\x18\x12 \x01(\x0b\x32\x19.redan.cluster.v1.Verdict\"\x83\x01\n\x07Verdict\x12\r\n\x05state\x18\x01 \x01(\t\x12\x10\n\x08headline\x18\x02 \x01(\t\x12\r\n\x05spare\x18\x03 \x01(\t\x12\r\n\x05speed\x18\x04 \x01(\t\x12\x10\n\x08may_fail\x18\x05 \x01(\x05\x12\'\n\x06\x61larms\x18\x06 \x03(\x0b\x32\x17.redan.cluster.v1.Alarm\"x\n\x05\x41larm\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\r\n\x05level\x18\x03 \x01(\t\x12\r\n\x05title\x18\x04 \x01(\t\x12\x0c\n\x04text\x18\x05 \x01(\t\x12\x10\n\x08\x63ommands\x18\x06 \x03(\t\x12\x15\n\rsince_seconds\x18\x07 \x01(\x03\"w\n\x06Member\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05voter\x18\x02 \x01(\x08\x12\x14\n\x0cpeer_address\x18\x03 \x01(\t\x12\x14\n\x0cresp_address\x18\x04 \x01(\t\x12\x14\n\x0cgrpc_address\x18\x05 \x01(\t\x12\x0e\n\x06leader\x18\x06 \x01(\x08\"\xbf\x01\n\x04Peer\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0bmatch_index\x18\x02 \x01(\x04\x12\x13\n\x0blag_entries\x18\x03 \x01(\x04\x12*\n\x05state\x18\x04 \x01(\x0e\x32\x1b.redan.cluster.v1.PeerState\x12\x0e\n\x06\x61\x63tive\x18\x05 \x01(\x08\x12-\n\x06\x64igest\x18\x06 \x01(\x0e\x32\x1d.redan.cluster.v1.DigestState\x12\x14\n\x0c\x64igest_index\x18\x07 \x01(\x04\"\x14\n\x12ListMembersRequest\"\x8a\x01\n\x13ListMembersResponse\x12)\n\x07members\x18\x01 \x03(\x0b\x32\x18.redan.cluster.v1.Member\x12\x1b\n\x13\x63onfiguration_index\x18\x02 \x01(\x04\x12+\n\x06header\x18\x03 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"6\n\x10\x41\x64\x64MemberRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0cpeer_address\x18\x02 \x01(\t\"k\n\x11\x41\x64\x64MemberResponse\x12)\n\x07members\x18\x01 \x03(\x0b\x32\x18.redan.cluster.v1.Member\x12+\n\x06header\x18\x02 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"Y\n\x14PromoteMemberRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x33\n\x10\x63\x61tch_up_timeout\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\"o\n\x15PromoteMemberResponse\x12)\n\x07members\x18\x01 \x03(\x0b\x32\x18.redan.cluster.v1.Member\x12+\n\x06header\x18\x02 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"2\n\x13RemoveMemberRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05\x66orce\x18\x02 \x01(\x08\"n\n\x14RemoveMemberResponse\x12)\n\x07members\x18\x01 \x03(\x0b\x32\x18.redan.cluster.v1.Member\x12+\n\x06header\x18\x02 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\")\n\x19TransferLeadershipRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"g\n\x1aTransferLeadershipResponse\x12\x0e\n\x06leader\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12+\n\x06header\x18\x03 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"\x15\n\x13TakeSnapshotRequest\"f\n\x14TakeSnapshotResponse\x12\x12\n\nlast_index\x18\x01 \x01(\x04\x12\r\n\x05\x62ytes\x18\x02 \x01(\x04\x12+\n\x06header\x18\x03 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader*f\n\x04Role\x12\x14\n\x10ROLE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bROLE_LEADER\x10\x01\x12\x11\n\rROLE_FOLLOWER\x10\x02\x12\x12\n\x0eROLE_CANDIDATE\x10\x03\x12\x10\n\x0cROLE_LEARNER\x10\x04*p\n\tPeerState\x12\x1a\n\x16PEER_STATE_UNSPECIFIED\x10\x00\x12\x14\n\x10PEER_STATE_PROBE\x10\x01\x12\x18\n\x14PEER_STATE_REPLICATE\x10\x02\x12\x17\n\x13PEER_STATE_SNAPSHOT\x10\x03*^\n\x0b\x44igestState\x12\x1c\n\x18\x44IGEST_STATE_UNSPECIFIED\x10\x00\x12\x16\n\x12\x44IGEST_STATE_EQUAL\x10\x01\x12\x19\n\x15\x44IGEST_STATE_DIVERGED\x10\x02\x32\xa0\x05\n\x0e\x43lusterService\x12K\n\x06Status\x12\x1f.redan.cluster.v1.StatusRequest\x1a .redan.cluster.v1.StatusResponse\x12Z\n\x0bListMembers\x12$.redan.cluster.v1.ListMembersRequest\x1a%.redan.cluster.v1.ListMembersResponse\x12T\n\tAddMember\x12\".redan.cluster.v1.AddMemberRequest\x1a#.redan.cluster.v1.AddMemberResponse\x12`\n\rPromoteMember\x12&.redan.cluster.v1.PromoteMemberRequest\x1a\'.redan.cluster.v1.PromoteMemberResponse\x12]\n\x0cRemoveMember\x12%.redan.cluster.v1.RemoveMemberRequest\x1a&.redan.cluster.v1.RemoveMemberResponse\x12o\n\x12TransferLeadership\x12+.redan.cluster.v1.TransferLeadershipRequest\x1a,.redan.cluster.v1.TransferLeadershipResponse\x12]\n\x0cTakeSnapshot\x12%.redan.cluster.v1.TakeSnapshotRequest\x1a&.redan.cluster.v1.TakeSnapshotResponseB\xb8\x01\n\x13io.redan.cluster.v1B\x0c\x43lusterProtoP\x01Z:github.com/redan-kv/redan/proto/redan/cluster/v1;clusterv1\xaa\x02\x10Redan.Cluster.V1\xca\x02\x10Redan\\Cluster\\V1\xe2\x02\x19Redan\\Cluster\\V1\\Metadata\xea\x02\x12Redan::Cluster::V1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1eredan/cluster/v1/cluster.proto\x12\x10redan.cluster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x14redan/kv/v1/kv.proto\"\x0f\n\rStatusRequest\"\xf1\x03\n\x0eStatusResponse\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\x0f\n\x07version\x18\x03 \x01(\t\x12)\n\x06uptime\x18\x04 \x01(\x0b\x32\x19.google.protobuf.Duration\x12$\n\x04role\x18\x05 \x01(\x0e\x32\x16.redan.cluster.v1.Role\x12\x0c\n\x04term\x18\x06 \x01(\x04\x12\x0e\n\x06leader\x18\x07 \x01(\t\x12\x12\n\nlast_index\x18\x08 \x01(\x04\x12\x14\n\x0c\x63ommit_index\x18\t \x01(\x04\x12\x15\n\rapplied_index\x18\n \x01(\x04\x12)\n\x07members\x18\x0b \x03(\x0b\x32\x18.redan.cluster.v1.Member\x12%\n\x05peers\x18\x0c \x03(\x0b\x32\x16.redan.cluster.v1.Peer\x12\x11\n\tnot_ready\x18\r \x03(\t\x12\x13\n\x0bquarantined\x18\x0e \x01(\x08\x12\x16\n\x0esnapshot_index\x18\x0f \x01(\x04\x12\x11\n\tlog_bytes\x18\x10 \x01(\x04\x12+\n\x06header\x18\x11 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\x12*\n\x07verdict\x18\x12 \x01(\x0b\x32\x19.redan.cluster.v1.Verdict\"\x83\x01\n\x07Verdict\x12\r\n\x05state\x18\x01 \x01(\t\x12\x10\n\x08headline\x18\x02 \x01(\t\x12\r\n\x05spare\x18\x03 \x01(\t\x12\r\n\x05speed\x18\x04 \x01(\t\x12\x10\n\x08may_fail\x18\x05 \x01(\x05\x12\'\n\x06\x61larms\x18\x06 \x03(\x0b\x32\x17.redan.cluster.v1.Alarm\"x\n\x05\x41larm\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\r\n\x05level\x18\x03 \x01(\t\x12\r\n\x05title\x18\x04 \x01(\t\x12\x0c\n\x04text\x18\x05 \x01(\t\x12\x10\n\x08\x63ommands\x18\x06 \x03(\t\x12\x15\n\rsince_seconds\x18\x07 \x01(\x03\"\x90\x01\n\x06Member\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05voter\x18\x02 \x01(\x08\x12\x14\n\x0cpeer_address\x18\x03 \x01(\t\x12\x14\n\x0cresp_address\x18\x04 \x01(\t\x12\x14\n\x0cgrpc_address\x18\x05 \x01(\t\x12\x0e\n\x06leader\x18\x06 \x01(\x08\x12\x17\n\x0fleader_priority\x18\x07 \x01(\r\"\xbf\x01\n\x04Peer\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x13\n\x0bmatch_index\x18\x02 \x01(\x04\x12\x13\n\x0blag_entries\x18\x03 \x01(\x04\x12*\n\x05state\x18\x04 \x01(\x0e\x32\x1b.redan.cluster.v1.PeerState\x12\x0e\n\x06\x61\x63tive\x18\x05 \x01(\x08\x12-\n\x06\x64igest\x18\x06 \x01(\x0e\x32\x1d.redan.cluster.v1.DigestState\x12\x14\n\x0c\x64igest_index\x18\x07 \x01(\x04\"\x14\n\x12ListMembersRequest\"\x8a\x01\n\x13ListMembersResponse\x12)\n\x07members\x18\x01 \x03(\x0b\x32\x18.redan.cluster.v1.Member\x12\x1b\n\x13\x63onfiguration_index\x18\x02 \x01(\x04\x12+\n\x06header\x18\x03 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"6\n\x10\x41\x64\x64MemberRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x14\n\x0cpeer_address\x18\x02 \x01(\t\"k\n\x11\x41\x64\x64MemberResponse\x12)\n\x07members\x18\x01 \x03(\x0b\x32\x18.redan.cluster.v1.Member\x12+\n\x06header\x18\x02 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"Y\n\x14PromoteMemberRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x33\n\x10\x63\x61tch_up_timeout\x18\x02 \x01(\x0b\x32\x19.google.protobuf.Duration\"o\n\x15PromoteMemberResponse\x12)\n\x07members\x18\x01 \x03(\x0b\x32\x18.redan.cluster.v1.Member\x12+\n\x06header\x18\x02 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"2\n\x13RemoveMemberRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05\x66orce\x18\x02 \x01(\x08\"n\n\x14RemoveMemberResponse\x12)\n\x07members\x18\x01 \x03(\x0b\x32\x18.redan.cluster.v1.Member\x12+\n\x06header\x18\x02 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\")\n\x19TransferLeadershipRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"z\n\x1aTransferLeadershipResponse\x12\x0e\n\x06leader\x18\x01 \x01(\t\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12+\n\x06header\x18\x03 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\x12\x11\n\tpreferred\x18\x04 \x01(\t\"\x15\n\x13TakeSnapshotRequest\"f\n\x14TakeSnapshotResponse\x12\x12\n\nlast_index\x18\x01 \x01(\x04\x12\r\n\x05\x62ytes\x18\x02 \x01(\x04\x12+\n\x06header\x18\x03 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader*f\n\x04Role\x12\x14\n\x10ROLE_UNSPECIFIED\x10\x00\x12\x0f\n\x0bROLE_LEADER\x10\x01\x12\x11\n\rROLE_FOLLOWER\x10\x02\x12\x12\n\x0eROLE_CANDIDATE\x10\x03\x12\x10\n\x0cROLE_LEARNER\x10\x04*p\n\tPeerState\x12\x1a\n\x16PEER_STATE_UNSPECIFIED\x10\x00\x12\x14\n\x10PEER_STATE_PROBE\x10\x01\x12\x18\n\x14PEER_STATE_REPLICATE\x10\x02\x12\x17\n\x13PEER_STATE_SNAPSHOT\x10\x03*^\n\x0b\x44igestState\x12\x1c\n\x18\x44IGEST_STATE_UNSPECIFIED\x10\x00\x12\x16\n\x12\x44IGEST_STATE_EQUAL\x10\x01\x12\x19\n\x15\x44IGEST_STATE_DIVERGED\x10\x02\x32\xa0\x05\n\x0e\x43lusterService\x12K\n\x06Status\x12\x1f.redan.cluster.v1.StatusRequest\x1a .redan.cluster.v1.StatusResponse\x12Z\n\x0bListMembers\x12$.redan.cluster.v1.ListMembersRequest\x1a%.redan.cluster.v1.ListMembersResponse\x12T\n\tAddMember\x12\".redan.cluster.v1.AddMemberRequest\x1a#.redan.cluster.v1.AddMemberResponse\x12`\n\rPromoteMember\x12&.redan.cluster.v1.PromoteMemberRequest\x1a\'.redan.cluster.v1.PromoteMemberResponse\x12]\n\x0cRemoveMember\x12%.redan.cluster.v1.RemoveMemberRequest\x1a&.redan.cluster.v1.RemoveMemberResponse\x12o\n\x12TransferLeadership\x12+.redan.cluster.v1.TransferLeadershipRequest\x1a,.redan.cluster.v1.TransferLeadershipResponse\x12]\n\x0cTakeSnapshot\x12%.redan.cluster.v1.TakeSnapshotRequest\x1a&.redan.cluster.v1.TakeSnapshotResponseB\xb8\x01\n\x13io.redan.cluster.v1B\x0c\x43lusterProtoP\x01Z:github.com/redan-kv/redan/proto/redan/cluster/v1;clusterv1\xaa\x02\x10Redan.Cluster.V1\xca\x02\x10Redan\\Cluster\\V1\xe2\x02\x19Redan\\Cluster\\V1\\Metadata\xea\x02\x12Redan::Cluster::V1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,12 +34,12 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'redan.cluster.v1.cluster_pb
 if not _descriptor._USE_C_DESCRIPTORS:
   _globals['DESCRIPTOR']._loaded_options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\023io.redan.cluster.v1B\014ClusterProtoP\001Z:github.com/redan-kv/redan/proto/redan/cluster/v1;clusterv1\252\002\020Redan.Cluster.V1\312\002\020Redan\\Cluster\\V1\342\002\031Redan\\Cluster\\V1\\Metadata\352\002\022Redan::Cluster::V1'
-  _globals['_ROLE']._serialized_start=2165
-  _globals['_ROLE']._serialized_end=2267
-  _globals['_PEERSTATE']._serialized_start=2269
-  _globals['_PEERSTATE']._serialized_end=2381
-  _globals['_DIGESTSTATE']._serialized_start=2383
-  _globals['_DIGESTSTATE']._serialized_end=2477
+  _globals['_ROLE']._serialized_start=2210
+  _globals['_ROLE']._serialized_end=2312
+  _globals['_PEERSTATE']._serialized_start=2314
+  _globals['_PEERSTATE']._serialized_end=2426
+  _globals['_DIGESTSTATE']._serialized_start=2428
+  _globals['_DIGESTSTATE']._serialized_end=2522
   _globals['_STATUSREQUEST']._serialized_start=106
   _globals['_STATUSREQUEST']._serialized_end=121
   _globals['_STATUSRESPONSE']._serialized_start=124
@@ -48,34 +48,34 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_VERDICT']._serialized_end=755
   _globals['_ALARM']._serialized_start=757
   _globals['_ALARM']._serialized_end=877
-  _globals['_MEMBER']._serialized_start=879
-  _globals['_MEMBER']._serialized_end=998
-  _globals['_PEER']._serialized_start=1001
-  _globals['_PEER']._serialized_end=1192
-  _globals['_LISTMEMBERSREQUEST']._serialized_start=1194
-  _globals['_LISTMEMBERSREQUEST']._serialized_end=1214
-  _globals['_LISTMEMBERSRESPONSE']._serialized_start=1217
-  _globals['_LISTMEMBERSRESPONSE']._serialized_end=1355
-  _globals['_ADDMEMBERREQUEST']._serialized_start=1357
-  _globals['_ADDMEMBERREQUEST']._serialized_end=1411
-  _globals['_ADDMEMBERRESPONSE']._serialized_start=1413
-  _globals['_ADDMEMBERRESPONSE']._serialized_end=1520
-  _globals['_PROMOTEMEMBERREQUEST']._serialized_start=1522
-  _globals['_PROMOTEMEMBERREQUEST']._serialized_end=1611
-  _globals['_PROMOTEMEMBERRESPONSE']._serialized_start=1613
-  _globals['_PROMOTEMEMBERRESPONSE']._serialized_end=1724
-  _globals['_REMOVEMEMBERREQUEST']._serialized_start=1726
-  _globals['_REMOVEMEMBERREQUEST']._serialized_end=1776
-  _globals['_REMOVEMEMBERRESPONSE']._serialized_start=1778
-  _globals['_REMOVEMEMBERRESPONSE']._serialized_end=1888
-  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_start=1890
-  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_end=1931
-  _globals['_TRANSFERLEADERSHIPRESPONSE']._serialized_start=1933
-  _globals['_TRANSFERLEADERSHIPRESPONSE']._serialized_end=2036
-  _globals['_TAKESNAPSHOTREQUEST']._serialized_start=2038
-  _globals['_TAKESNAPSHOTREQUEST']._serialized_end=2059
-  _globals['_TAKESNAPSHOTRESPONSE']._serialized_start=2061
-  _globals['_TAKESNAPSHOTRESPONSE']._serialized_end=2163
-  _globals['_CLUSTERSERVICE']._serialized_start=2480
-  _globals['_CLUSTERSERVICE']._serialized_end=3152
+  _globals['_MEMBER']._serialized_start=880
+  _globals['_MEMBER']._serialized_end=1024
+  _globals['_PEER']._serialized_start=1027
+  _globals['_PEER']._serialized_end=1218
+  _globals['_LISTMEMBERSREQUEST']._serialized_start=1220
+  _globals['_LISTMEMBERSREQUEST']._serialized_end=1240
+  _globals['_LISTMEMBERSRESPONSE']._serialized_start=1243
+  _globals['_LISTMEMBERSRESPONSE']._serialized_end=1381
+  _globals['_ADDMEMBERREQUEST']._serialized_start=1383
+  _globals['_ADDMEMBERREQUEST']._serialized_end=1437
+  _globals['_ADDMEMBERRESPONSE']._serialized_start=1439
+  _globals['_ADDMEMBERRESPONSE']._serialized_end=1546
+  _globals['_PROMOTEMEMBERREQUEST']._serialized_start=1548
+  _globals['_PROMOTEMEMBERREQUEST']._serialized_end=1637
+  _globals['_PROMOTEMEMBERRESPONSE']._serialized_start=1639
+  _globals['_PROMOTEMEMBERRESPONSE']._serialized_end=1750
+  _globals['_REMOVEMEMBERREQUEST']._serialized_start=1752
+  _globals['_REMOVEMEMBERREQUEST']._serialized_end=1802
+  _globals['_REMOVEMEMBERRESPONSE']._serialized_start=1804
+  _globals['_REMOVEMEMBERRESPONSE']._serialized_end=1914
+  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_start=1916
+  _globals['_TRANSFERLEADERSHIPREQUEST']._serialized_end=1957
+  _globals['_TRANSFERLEADERSHIPRESPONSE']._serialized_start=1959
+  _globals['_TRANSFERLEADERSHIPRESPONSE']._serialized_end=2081
+  _globals['_TAKESNAPSHOTREQUEST']._serialized_start=2083
+  _globals['_TAKESNAPSHOTREQUEST']._serialized_end=2104
+  _globals['_TAKESNAPSHOTRESPONSE']._serialized_start=2106
+  _globals['_TAKESNAPSHOTRESPONSE']._serialized_end=2208
+  _globals['_CLUSTERSERVICE']._serialized_start=2525
+  _globals['_CLUSTERSERVICE']._serialized_end=3197
 # @@protoc_insertion_point(module_scope)
