@@ -65,7 +65,7 @@ from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.node.starting import StartingNode
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.stats import Stats
-from kvservice.protocol.reply import Pending
+from kvservice.protocol.reply import Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
@@ -123,6 +123,11 @@ class ReplicaParts:
         self.dataset_walks = DatasetWalks(machine, runner.scheduler)
 
         self.this_node = ThisNode(config, table, machine, stats, self.forwarder, lambda: self.pauses.count)
+        self.this_node.audit.after = call_later
+        self.forwarder.audited.trail = self.this_node.audit
+        runner.on_unknown = self.forwarder.audited.answered_as_unknown
+        router.on_lost = self._call_lost
+        machine.tables.on_audited = self._audited
         self.room = Room(self.this_node, status, router, self.reserved_memory)
         self.pipeline_parts = PipelineParts(table, lambda: self.this_node.wal_stats)
         self.forwarder.buffers = self.this_node.buffers
@@ -259,6 +264,15 @@ class ReplicaParts:
 
     def _submit(self, session: Session, commands: list[Args]) -> None:
         self.connections.submit(session, commands, None)
+
+    def _audited(self, args: Args, reply: Reply, db: int, _writes: list[Args]) -> None:
+        audit, machine, running = self.this_node.audit, self.machine, self.runner.running
+        # A long write also runs ahead of its entry.
+        if machine.context.applying and not audit.write_notes(machine.payload, self.ids.incarnation):
+            audit.applied(None if running is None else running.session, args, reply, db)
+
+    def _call_lost(self, call: Call) -> None:
+        self.this_node.audit.lost(call.session, call.db, zip(call.specs, call.commands, strict=True))
 
     def _take_over_locally(self, call: Call) -> None:
         """Run a call that was waiting in the forwarder when this node became the leader."""

@@ -11,15 +11,18 @@ Leaves to the caller: calling ``start`` as soon as the node accepts data command
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from kvservice.cluster.settings_record import SettingsRecord
 from kvservice.dispatch.status import Timers
 from kvservice.errors import OutcomeUnknownError, RedanError
+from kvservice.node.audit import Change
 from kvservice.node.cluster_wide import CLUSTER_WIDE, can_store, change_for_cluster, has_values
 from kvservice.node.config_names import REPLICATED_ONLY
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
+from kvservice.protocol.auditing import State
 from kvservice.settings.config import Config
 from kvservice.state_machine.shard_plan import HOME
 
@@ -64,7 +67,8 @@ class ChangedSettings:
         node.prefer_settings(left)
         values = {name: value for name, value in left.items() if can_store(name, node.machine.level)}
 
-        def ended(error: RedanError | None) -> None:
+        def ended(change: Change, error: RedanError | None) -> None:
+            change.end(error)
             # While a shard is down, the outcome stays unknown. Each further try could undo a later CONFIG SET.
             if error is None or (isinstance(error, OutcomeUnknownError) and has_values(node, values)):
                 self._record.note_applied(values)
@@ -75,6 +79,8 @@ class ChangedSettings:
                 after(RETRY_SECONDS, self._submit)
 
         if values:
-            change_for_cluster(node, values, after, ended)
+            shown = [text.encode() for pair in values.items() for text in pair]
+            change = node.audit.begin_own("ApplySettings", shown, State.SETTINGS)
+            change_for_cluster(node, values, after, partial(ended, change))
         elif left:
             after(RETRY_SECONDS, self._submit)

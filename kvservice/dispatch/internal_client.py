@@ -41,9 +41,9 @@ class InternalSession(CollectingSession[OnReplies]):
         self.db = db
         self.is_trusted = True
 
-    def authors_of(self, _commands: list[Args], /) -> list[Session]:
+    def author_of(self, _args: Args | None, /) -> Session:
         """Return the client for which the request stands, if there is one."""
-        return [self if self.logged_as is None else self.logged_as[0].author_of(None)]
+        return self if self.logged_as is None else self.logged_as[0].author_of(None)
 
     def complete(self, submission: OnReplies, replies: list[Reply]) -> None:
         """Pass the replies to the request's callback."""

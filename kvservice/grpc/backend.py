@@ -97,6 +97,11 @@ class Backend:
         return self._members.cluster_id
 
     @property
+    def configuration_index(self) -> int:
+        """The index of the last applied change of members."""
+        return self._members.configuration_index
+
+    @property
     def index_offset(self) -> int:
         """What is added to the log indexes that clients see."""
         return index_offset(self._members.cluster_id, self.machine)

@@ -30,9 +30,10 @@ from kvservice.errors import CommitTimeout, DeadlinePassed, RedanError, RepliesT
 from kvservice.grpc.session import ApiSession, SessionEnded
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
+from kvservice.protocol.auditing import MANY_KEYS
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import MANY_ARGUMENTS, Args, CommandSpec
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
 from replication.feature_level import NEWEST_LEVEL
 
@@ -360,7 +361,8 @@ class CallBatches:
         """Take a command for the next ``flush``. Hot path."""
         args = submission.args
         spec = self._sharing_spec(args)
-        if spec is None or len(args) >= MANY_ARGUMENTS:
+        # A longer command may be audited, which needs a session of its client's own.
+        if spec is None or len(args) > MANY_KEYS:
             self._alone.append(submission)
             return
         key = (submission.client.user, submission.database, submission.is_stale, spec.is_write)

@@ -18,6 +18,7 @@ from kvservice.cluster.group import Repairs
 from kvservice.dispatch.leader.log_ahead import set_time_back
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import LeadershipLost, Loading
+from kvservice.grpc.audited_methods import with_audit
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.callers import is_tls
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
@@ -47,7 +48,7 @@ def repair_calls(status: ReplicaStatus, gate: Gate, backend: Backend, vitals: Vi
         "RepairMembers": service.repair_members,
         "SetTimeBack": service.set_time_back,
     }
-    return {name: partial(unary, gate, call=call) for name, call in calls.items()}
+    return {name: partial(unary, gate, call=with_audit(backend, name, call)) for name, call in calls.items()}
 
 
 class RepairService:

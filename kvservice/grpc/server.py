@@ -39,6 +39,7 @@ from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import Overloaded
 from kvservice.grpc import migration, repair, shards
+from kvservice.grpc.audited_methods import with_audit
 from kvservice.grpc.backend import Backend, Declared
 from kvservice.grpc.backup import BackupService
 from kvservice.grpc.calls import Gate, bidirectional, server_streaming, unary
@@ -460,7 +461,9 @@ def _cluster_calls(gate: Gate, service: ClusterService, backend: Backend) -> Map
         "TakeSnapshot": service.take_snapshot,
     }
     return {
-        name: lambda method, call=call: unary(gate, method, backend.guarded(method.name, call))
+        name: lambda method, call=call: unary(
+            gate, method, backend.guarded(method.name, with_audit(backend, method.name, call))
+        )
         for name, call in calls.items()
     }
 
@@ -473,7 +476,7 @@ def _backup_calls(gate: Gate, service: BackupService, backend: Backend) -> Mappi
         "ReadLog": lambda method: server_streaming(gate, method, service.read_log),
         "RecordBackup": lambda method: unary(gate, method, service.record_backup),
         "ReadShards": lambda method: unary(gate, method, backend.guarded(method.name, service.read_shards)),
-        "AdoptPlan": lambda method: unary(gate, method, service.adopt_plan),
+        "AdoptPlan": lambda method: unary(gate, method, with_audit(backend, method.name, service.adopt_plan)),
     }
 
 

@@ -22,6 +22,7 @@ from kvservice.commands.internal.slot_sizes import SIZES
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Overloaded, PlanRefused
+from kvservice.grpc.audited_methods import with_audit
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.status import InvalidField
@@ -56,7 +57,7 @@ def shard_calls(status: ReplicaStatus, client: InternalClient, gate: Gate, backe
         "PlanShards": service.plan_shards,
         "ServeShard": service.serve_shard,
     }
-    return {name: partial(unary, gate, call=call) for name, call in calls.items()}
+    return {name: partial(unary, gate, call=with_audit(backend, name, call)) for name, call in calls.items()}
 
 
 class ShardService:

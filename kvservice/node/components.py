@@ -41,6 +41,10 @@ class MachinePort(Protocol):
         """The feature level of the cluster."""
 
     @property
+    def finished_index(self) -> int:
+        """The index of the last entry that has been applied to its end."""
+
+    @property
     def memory(self) -> MemoryPort:
         """Memory accounting."""
 

@@ -18,6 +18,7 @@ from time import monotonic, time
 from kvservice.errors import Loading, ShuttingDown
 from kvservice.keyspace.slots import SLOTS
 from kvservice.node.acl.users import Permissions
+from kvservice.node.audit import AuditTrail
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.client_line import describe
 from kvservice.node.components import (
@@ -76,6 +77,7 @@ class ThisNode:
         self.wal_stats = WalStats()
         self.snapshots: SnapshotsPort = StartingSnapshots()
         self.disk = DiskState()
+        self.audit = AuditTrail(config, table, machine)
         self.sessions: dict[int, Session] = {}
         """The connected clients by id."""
         self.budget = MemoryBudget(config)

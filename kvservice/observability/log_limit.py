@@ -17,7 +17,21 @@ LINES_MAX: Final = 100
 """More than a cluster of 64 nodes logs about its members at startup, and about 20 KiB a minute."""
 WINDOW_SECONDS: Final = 60.0
 
-Kind = tuple[str, str]
+WINDOWS_MAX: Final = 10_000
+"""With more kinds than this, all windows end early. Only the audit trail has kinds that clients choose."""
+
+Kind = tuple[object, ...]
+
+
+class LeftOut:
+    """The lines of one kind that were not written, and the positions of the first and the last that had one."""
+
+    __slots__ = ("count", "first", "last")
+
+    def __init__(self) -> None:
+        self.count = 0
+        self.first: int | None = None
+        self.last: int | None = None
 
 
 class _Window:
@@ -26,33 +40,38 @@ class _Window:
     def __init__(self, began_s: float) -> None:
         self.began_s = began_s
         self.lines = 0
-        self.left_out = 0
+        self.left_out = LeftOut()
 
 
 class LogLimit:
-    """One rate-limit window per pair of component and event."""
+    """One rate-limit window per kind of line."""
 
-    def __init__(self, report: Callable[[Kind, int], None]) -> None:
+    def __init__(self, report: Callable[[Kind, LeftOut], None], seconds: float | None = None) -> None:
+        self._seconds = seconds
         self._report = report
         self._windows: dict[Kind, _Window] = {}
         self._lock = threading.RLock()  # a finalizer may log in the middle of it
 
-    def admits(self, kind: Kind) -> bool:
+    def admits(self, kind: Kind, position: int | None = None) -> bool:
         """Return whether a line may be written, and count it if not."""
         with self._lock:
-            now_s = monotonic()
+            now_s, seconds = monotonic(), self._seconds or WINDOW_SECONDS
             window = self._windows.get(kind)
-            if window is not None and now_s - window.began_s >= WINDOW_SECONDS:
+            if window is not None and now_s - window.began_s >= seconds:
                 self._end(kind, window)
                 window = None
             if window is None:
+                if len(self._windows) >= WINDOWS_MAX:
+                    self.end_all()
                 window = self._windows[kind] = _Window(now_s)
             if window.lines < LINES_MAX:
                 window.lines += 1
                 return True
-            window.left_out += 1
-            if window.left_out == 1:
-                timer = threading.Timer(window.began_s + WINDOW_SECONDS - now_s, self._end, (kind, window))
+            left_out = window.left_out
+            left_out.count += 1
+            left_out.first, left_out.last = left_out.first or position, position or left_out.last
+            if left_out.count == 1:
+                timer = threading.Timer(window.began_s + seconds - now_s, self._end, (kind, window))
                 timer.daemon = True
                 with suppress(RuntimeError):  # no thread is available; the next line of this kind reports the count
                     timer.start()
@@ -67,5 +86,5 @@ class LogLimit:
         with self._lock:
             if self._windows.get(kind) is window:
                 del self._windows[kind]
-                if window.left_out:
+                if window.left_out.count:
                     self._report(kind, window.left_out)

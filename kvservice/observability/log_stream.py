@@ -2,7 +2,8 @@
 
 Guarantees: a write returns at once, even if the reader is slow or gone, or the disk is full. A thread writes the text
 out in order. Lines that do not fit the queue, or whose write fails, are dropped and counted, and the count is logged
-once output flows again. The process exits even if the rest cannot be written.
+once output flows again. The audit trail has room of its own in the queue, and its own count.
+The process exits even if the rest cannot be written.
 Leaves to the caller: native code that writes to the descriptor directly (grpc/grpc_poller keeps gRPC's core quiet).
 """
 
@@ -17,15 +18,15 @@ import threading
 from queue import SimpleQueue
 from typing import Final, TextIO, cast
 
-from kvservice.observability.logs import Event, Log, report_rate_limited
+from kvservice.observability.logs import is_writing_urgent, log_lost_lines, report_rate_limited
 
 WAITING_CHARACTERS_MAX: Final = 1024 * 1024
 """The queue limit: about 5,000 lines, far more than a startup logs."""
+URGENT_CHARACTERS: Final = 4 * 1024 * 1024
+"""How much more may wait if it belongs to the audit trail."""
 FINISH_SECONDS: Final = 1.0
 """How long the process waits at exit for the queue to be written."""
 STANDARD_ERROR: Final = 2
-
-log = Log("log")
 
 
 class LogStream(io.TextIOBase):
@@ -33,10 +34,10 @@ class LogStream(io.TextIOBase):
 
     def __init__(self, descriptor: int) -> None:
         super().__init__()
-        self.lines_dropped = 0
+        self.lines_dropped = self._urgent_dropped = 0
         self._descriptor = descriptor
         # SimpleQueue is reentrant, which matters because a signal handler or a finalizer may log.
-        self._texts: SimpleQueue[str | threading.Event] = SimpleQueue()
+        self._texts: SimpleQueue[tuple[str, bool] | threading.Event] = SimpleQueue()
         self._taken_characters = 0
         """Only writers change this, and only the thread changes the next. The difference is the queued text."""
         self._passed_characters = 0
@@ -45,12 +46,17 @@ class LogStream(io.TextIOBase):
     def write(self, text: str) -> int:
         """Queue text, or drop it if the queue is full."""
         waiting = self._taken_characters - self._passed_characters
-        if waiting + len(text) > WAITING_CHARACTERS_MAX:
-            self.lines_dropped += text.count("\n")
+        is_urgent = is_writing_urgent()
+        if waiting + len(text) > WAITING_CHARACTERS_MAX + is_urgent * URGENT_CHARACTERS:
+            self._drop(text, is_urgent)
         else:
             self._taken_characters += len(text)
-            self._texts.put(text)
+            self._texts.put((text, is_urgent))
         return len(text)
+
+    def _drop(self, text: str, is_urgent: bool) -> None:
+        self.lines_dropped += text.count("\n")
+        self._urgent_dropped += is_urgent
 
     def isatty(self) -> bool:
         """Return whether the descriptor is a terminal."""
@@ -63,19 +69,24 @@ class LogStream(io.TextIOBase):
         return passed.wait(seconds)
 
     def _pass_on(self) -> None:
-        reported = 0
+        reported = urgent_reported = 0
         while True:
-            text = self._texts.get()
-            if isinstance(text, threading.Event):
-                text.set()
+            item = self._texts.get()
+            if isinstance(item, threading.Event):
+                item.set()
                 continue
+            text, is_urgent = item
             is_written = self._write_out(text.encode("utf-8", "backslashreplace"))
             self._passed_characters += len(text)
+            waiting = self._taken_characters - self._passed_characters
+            # A slow reader may never empty the queue, so lost audit events are reported as soon as there is room.
+            is_due = not waiting or (self._urgent_dropped > urgent_reported and waiting < URGENT_CHARACTERS)
             if not is_written:
-                self.lines_dropped += text.count("\n")
-            elif self.lines_dropped > reported and self._passed_characters == self._taken_characters:
+                self._drop(text, is_urgent)
+            elif self.lines_dropped > reported and is_due:
                 missing, reported = self.lines_dropped - reported, self.lines_dropped
-                log.warning(Event.LOG_LINES_DROPPED, count=missing, reason="nobody read the log, or it was full")
+                urgent, urgent_reported = self._urgent_dropped - urgent_reported, self._urgent_dropped
+                log_lost_lines(missing, urgent, "nobody read the log, or it was full")
 
     def _write_out(self, rest: bytes) -> bool:
         """Write to the descriptor, however long that takes; False if the system refuses."""

@@ -11,6 +11,7 @@ have to; info: an infrequent change of state; debug: the rest); and never loggin
 
 import logging
 import sys
+import threading
 from collections.abc import Callable, Iterator, MutableMapping
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -20,11 +21,13 @@ from typing import Any, Final, Self, TextIO
 
 import structlog
 
-from kvservice.observability.log_limit import LINES_MAX, Kind, LogLimit
+from kvservice.observability.log_limit import LINES_MAX, Kind, LeftOut, LogLimit
 from kvservice.settings.printable import printable
 
 LEVELS: Final = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 FIELD_CHARACTERS_MAX: Final = 2000  # a traceback of usual depth; a longer field is cut, so that lines stay bounded
+AUDIT_WINDOW_SECONDS: Final = 5.0
+"""Short, so that the count of dropped events is in the log soon, and a job that flushes in a loop loses few."""
 _HEAD: Final = ("timestamp", "level", "event", "node", "component")
 _SECRET_WORDS: Final = ("password", "requirepass", "secret", "token", "auth")
 
@@ -107,6 +110,11 @@ class Event(StrEnum):
     CERTIFICATE_TAKEN = (
         "certificate_taken",
         "The TLS files for client connections were replaced, and the new ones are in use.",
+    )
+    AUDIT = (
+        "audit",
+        "`user` at `address` has deleted in bulk, or changed users, settings, functions, indexes or members, in the "
+        "entry `index`. See [the audit trail](../guides/security.md#audit-trail).",
     )
     USERS_LOADED = "users_loaded", "The users in `aclfile` have replaced the cluster's users."
     ADMIN_RESET = "admin_reset", "`redan reset-admin` has given this user a new password and all permissions."
@@ -358,6 +366,35 @@ class Log:
         _state.emit("error", self._component, event, fields)
 
 
+def log_audit(fields: dict[str, object]) -> None:
+    """Log an audit event, whatever the level is: a client that can raise the level must not hide by that.
+
+    Each command, user, host, shard and database has its own rate limit, so that a flood hides only its like.
+    """
+    if _state.divert is not None:
+        _state.divert(Event.AUDIT, fields)
+        return
+    address = str(fields["address"])
+    source = (fields["command"], fields["user"], address.rpartition(":")[0] or address, fields["shard"])
+    index = fields["index"]
+    if _state.audit_limit.admits((*source, fields.get("db")), index if isinstance(index, int) else None):
+        _state.write_urgent("info", "audit", Event.AUDIT, fields)
+
+
+def log_lost_lines(count: int, audit_count: int, reason: str) -> None:
+    """Log how many lines the stream has dropped, and how many of them belonged to the audit trail."""
+    fields: dict[str, object] = {"count": count, "reason": reason}
+    if audit_count:
+        _state.write_urgent("warning", "log", Event.LOG_LINES_DROPPED, fields | {"audit_lines": audit_count})
+    else:
+        Log("log").warning(Event.LOG_LINES_DROPPED, **fields)
+
+
+def is_writing_urgent() -> bool:
+    """Return whether the line that this thread is writing belongs to the audit trail."""
+    return getattr(_state.thread, "is_urgent", False)
+
+
 def configure(*, node: str, level: str, form: str, stream: TextIO | None = None) -> None:
     """Send the log to a stream (stderr by default) in a form: auto, text or json; level by its name.
 
@@ -372,6 +409,7 @@ def configure(*, node: str, level: str, form: str, stream: TextIO | None = None)
     )
     processors = [_guard_fields, _escape_fields if as_text else structlog.processors.format_exc_info]
     _state.limit = LogLimit(_log_rate_limited)
+    _state.audit_limit = LogLimit(_log_audit_limited, AUDIT_WINDOW_SECONDS)
     _state.node = node
     _state.stream = stream
     _state.logger = structlog.wrap_logger(
@@ -392,6 +430,7 @@ def set_level(level: str) -> None:
 def report_rate_limited() -> None:
     """Log the counts of rate-limited lines now."""
     _state.limit.end_all()
+    _state.audit_limit.end_all()
 
 
 @contextmanager
@@ -410,6 +449,8 @@ class _LogState:
     def __init__(self) -> None:
         self.threshold = logging.WARNING
         self.limit = LogLimit(_log_rate_limited)
+        self.audit_limit = LogLimit(_log_audit_limited, AUDIT_WINDOW_SECONDS)
+        self.thread = threading.local()
         self.divert: Callable[[str, dict[str, object]], None] | None = None
         self.node = ""
         self.stream: TextIO = sys.stderr
@@ -424,6 +465,17 @@ class _LogState:
             return
         if level != "debug" and not self.limit.admits((component, event)):
             return
+        self._write(level, component, event, fields)
+
+    def write_urgent(self, level: str, component: str, event: str, fields: dict[str, object]) -> None:
+        """Write a line of the audit trail, for which the stream keeps room (log_stream)."""
+        self.thread.is_urgent = True
+        try:
+            self._write(level, component, event, fields)
+        finally:
+            self.thread.is_urgent = False
+
+    def _write(self, level: str, component: str, event: str, fields: dict[str, object]) -> None:
         time = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         head = {"timestamp": time, "level": level, "node": self.node, "component": component}
         try:
@@ -433,8 +485,16 @@ class _LogState:
             return
 
 
-def _log_rate_limited(kind: Kind, count: int) -> None:
-    component, event = kind
+def _log_audit_limited(kind: Kind, left_out: LeftOut) -> None:
+    fields = dict(zip(("command", "user", "host", "shard", "db"), kind, strict=True)) | {
+        "count": left_out.count, "dropped": Event.AUDIT, "first_index": left_out.first, "last_index": left_out.last,
+        "reason": f"more than {LINES_MAX} in {AUDIT_WINDOW_SECONDS:g} s",
+    }  # fmt: skip
+    _state.write_urgent("warning", "audit", Event.LOG_LINES_DROPPED, fields)
+
+
+def _log_rate_limited(kind: Kind, left_out: LeftOut) -> None:
+    component, event, count = str(kind[0]), kind[1], left_out.count
     reason = f"more than {LINES_MAX} a minute"
     _state.emit("warning", component, Event.LOG_LINES_DROPPED, {"count": count, "dropped": event, "reason": reason})
 

@@ -43,6 +43,7 @@ from kvservice.node.shared_password import shares_password
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.process.password_settings import PasswordSettings
+from kvservice.protocol.auditing import State
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, CommandTable
 from kvservice.security.admin_reset import ResetRequest, read_requests
@@ -210,8 +211,18 @@ class UserFiles:
     async def _change(self, command: Args) -> int:
         """Commit a command that changes users, and return its reply. Raise RedanError."""
         answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
+        is_file, revision = command[0] == USERS, self._table.revision
+        shown = [] if is_file else [command[1] if command[0] == USER else DEFAULT]
+        # ACL LOAD has the event of its client.
+        is_own = not (is_file and command[1] == ALWAYS)
+        name = "LoadUsers" if is_file else "ChangeUser"
+        change = self._this_node.audit.begin_own(name, shown, State.USERS) if is_own else None
         self._this_node.shards.change_shared(command, answer.put_nowait)
         [reply] = await answer.get()
+        if change is not None and reply == (revision if is_file else 0):
+            change.drop()
+        elif change is not None:
+            change.end(reply.cause if isinstance(reply, ErrorReply) else None, has_entry=True)
         if isinstance(reply, ErrorReply):
             raise reply.cause
         assert isinstance(reply, int)

@@ -1,4 +1,4 @@
-"""Describes clients to the node that runs their commands, for its slow log, ACL LOG and MONITOR.
+"""Describes clients to the node that runs their commands, for its slow log, ACL LOG, MONITOR and audit trail.
 
 The description travels with every forwarded or relayed call, but is decoded only for an entry of those logs.
 Layout: a MessagePack array with the fields of ``_Author`` for each client.
@@ -24,6 +24,8 @@ class _Author(Struct, array_like=True):
     address: str
     name: bytes
     is_unix: bool
+    user: bytes
+    relayed_over: int
     id: int = 0
     local_address: str = ""
     lib_name: bytes = b""
@@ -38,10 +40,10 @@ def encode_authors(sender: Session, clients: Iterable[Session]) -> bytes:
     """Describe the clients whose commands a session carries. Hot path."""
     most = TEXT_BYTES_MAX
     if sender.forbids is None:
-        return _encode([(it.address, it.name[:most], it.is_unix) for it in clients])
+        return _encode([(it.address, it.name[:most], it.is_unix, it.user[:most], it.relayed_over) for it in clients])
     return _encode([
-        (it.address, it.name[:most], it.is_unix, it.id, it.local_address, it.lib_name[:most], it.lib_version[:most],
-         it.protocol)
+        (it.address, it.name[:most], it.is_unix, it.user[:most], it.relayed_over, it.id, it.local_address,
+         it.lib_name[:most], it.lib_version[:most], it.protocol)
         for it in clients
     ])  # fmt: skip
 
@@ -53,7 +55,9 @@ def decode_author(encoded: bytes, position: int, receiver: Session, now_s: float
         return receiver
     author = Session(0, "", "", now_s)
     vars(author).update(structs.asdict(authors[position]))
-    author.user, author.db, author.skips_slow_log = receiver.user, receiver.db, receiver.skips_slow_log
+    author.db, author.skips_slow_log = receiver.db, receiver.skips_slow_log
+    author.user = receiver.user or author.user
+    author.relayed_over = author.relayed_over or receiver.relayed_over
     return author
 
 

@@ -22,6 +22,8 @@ Places = dict[bytes, list[int | bytes | None]]
 
 ANSWER_BYTES_MAX: Final = 1024
 """Longer replies of scripts are not kept in the log."""
+AUDIT: Final = b"audit"
+"""Stands in place of an origin, with the audit events of the entry's scripts as the replies of one call."""
 BEGINNING: Final = b"*2\r\n$10\r\nREDAN.SENT\r\n$"
 _LENGTH_AT: Final = len(BEGINNING)
 _LINE_END: Final = b"\r\n"

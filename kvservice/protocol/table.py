@@ -19,6 +19,7 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple, Protocol
 
 from kvservice.errors import RequestError
+from kvservice.protocol.auditing import MANY_KEYS, Audit
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.syntax import Argument
 from kvservice.protocol.unsupported_types import unsupported_type
@@ -281,11 +282,15 @@ class CommandSpec:
     """Whether a follower may forward this node command: only the leader tracks the replicas and runs scripts."""
     needs_connection: bool = False
     """Whether it acts on the caller's connection, so that gRPC and HTTP refuse it."""
+    audit: Audit | None = None
+    """Set if it deletes in bulk, or changes users, settings, functions or indexes (node/audit)."""
     subcommands: dict[bytes, CommandSpec] = field(default_factory=dict)
     arity_min: int = field(init=False)
     arity_max: int = field(init=False)
     fast_path_args_max: int = field(init=False)
     """The most arguments, counting the name, with which it takes the fast path."""
+    may_be_audited: bool = field(init=False)
+    """Whether it declares ``audit``, or is a wrapper."""
     is_write: bool = field(init=False)
     is_data: bool = field(init=False)
     uses_index: bool = field(init=False)
@@ -309,7 +314,9 @@ class CommandSpec:
         fixed = object.__setattr__
         fixed(self, "arity_min", abs(self.arity))
         fixed(self, "arity_max", self.arity if self.arity > 0 else 1 << 31)
-        fixed(self, "fast_path_args_max", min(self.arity_max, MANY_ARGUMENTS - 1))
+        args_max = MANY_KEYS if self.audit is not None and self.audit.only_many_keys else MANY_ARGUMENTS - 1
+        fixed(self, "fast_path_args_max", min(self.arity_max, args_max))
+        fixed(self, "may_be_audited", self.audit is not None or self.take_apart is not None)
         # A script counts as a write unless it is declared read-only: what it does is known only after it has run.
         uses = self.flags | {self.access}
         fixed(self, "is_data", self.plane is Plane.DATA)
@@ -376,6 +383,13 @@ class CommandSpec:
     def level_of_any_call(self) -> int:
         """The feature level from which a public command is certain to be allowed with all of its options."""
         return self.level if self.find_level is None else NEWEST_LEVEL
+
+    def is_audited(self, args: Args) -> bool:
+        """Return whether a call with these arguments leaves an event in the audit trail."""
+        audit = self.audit
+        if audit is None or audit.step_of:
+            return False
+        return len(args) > MANY_KEYS if audit.only_many_keys else audit.applies is None or audit.applies(args)
 
     def may_be_long(self, args: Args) -> bool:
         """Return whether ``begin`` should be tried."""

@@ -42,6 +42,7 @@ from kvservice.errors import (
 )
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.node.this_node import ThisNode
+from kvservice.protocol.auditing import decode_events
 from kvservice.protocol.authors import encode_authors
 from kvservice.protocol.ordering import has_failed
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -242,6 +243,7 @@ class Relay:
         """The rounds that wait for their next attempt, each with the token of that pause."""
         received.on(messages.REPLY, self._reply_received)
         received.on(messages.OFFER, self._offer_received)
+        received.on(messages.AUDIT, self._audit_received)
         links.is_in_use = lambda link: bool(self._sent.get(link))
         self.map.on_change.append(self._map_changed)
         self._watches.forget_elsewhere = self._forget_elsewhere
@@ -344,6 +346,11 @@ class Relay:
             session.work_ns += response.work_ns or assumed_work_ns(each.spec for each in commands)
             answered(replies)
 
+    def _audit_received(self, _link: Link, payload: bytes) -> None:
+        for event in decode_events(payload):
+            event.relayed_over = 0
+            self._this_node.audit.write(event)
+
     def _offer_received(self, link: Link, payload: bytes) -> None:
         self._control(link, messages.decode_offer(payload), Action.ACCEPT)
 
@@ -363,7 +370,9 @@ class Relay:
         text = f"the link to shard {link.shard} has ended"
         unknown = ErrorReply(OutcomeUnknownError(f"outcome: {text}, and the write may have been applied"))
         not_read = ErrorReply(ShardUnreachable(text))
-        for _session, commands, answered in self._sent.pop(link).values():
+        for session, commands, answered in self._sent.pop(link).values():
+            lost = [(each.spec, each.args) for each in commands]
+            self._this_node.audit.lost(session, session.db, lost, other_shard=link.shard)
             answered([not_read if _is_repeatable(each) else unknown for each in commands])
 
     # -- watches ------------------------------------------------------------------------------------------------------

@@ -4,6 +4,7 @@
     REPLY     the number of a request, and one reply for each of its commands
     OFFER     the number of a request that has popped elements; its REPLY follows once the offer is accepted
     CONTROL   ends a request that blocks or is held, or a watch, or accepts an offer
+    AUDIT     the audit event of a request, for a node that has described its client
     PIECE     the beginning of the next message, which is too long to be sent whole
 
 Guarantees: no message on a link is longer than PIECE_BYTES.
@@ -21,7 +22,7 @@ import msgspec
 from kvservice.shards.link import Link
 from kvservice.shards.links import Links
 
-REQUEST, REPLY, CONTROL, PIECE, OFFER = range(16, 21)
+REQUEST, REPLY, CONTROL, PIECE, OFFER, AUDIT = range(16, 22)
 PIECE_BYTES: Final = 1024 * 1024
 QUEUED_BYTES_MAX: Final = 64 * 1024 * 1024
 """Requests are refused while more than this waits to be sent on their link, in either direction."""

@@ -42,6 +42,7 @@ from kvservice.errors import (
 )
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.node.this_node import ThisNode
+from kvservice.protocol.auditing import AuditEvent, encode_events
 from kvservice.protocol.authors import decode_author
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.ordering import has_failure
@@ -165,7 +166,8 @@ class RelayedSession(CollectingSession[OnReplies]):
 class _Caller:
     """What the node at the other end of a link has open here."""
 
-    def __init__(self) -> None:
+    def __init__(self, number: int) -> None:
+        self.number = number
         self.sessions: dict[int, RelayedSession] = {}
         self.offered: dict[int, tuple[Request, Reply, bytes]] = {}
         """By number, the requests whose offer has not been accepted yet, each with the offer's name in the log."""
@@ -201,6 +203,7 @@ class Relayed:
         self._table = machine.tables.of(ShardTable)
         self._undelivered = blocked.undelivered
         self._callers: dict[Link, _Caller] = {}
+        this_node.audit.send_back = self._send_back
         received.on(messages.REQUEST, self._request_received)
         received.on(messages.CONTROL, self._control_received)
 
@@ -240,7 +243,7 @@ class Relayed:
             raise ValueError("a request must have commands, and one slot for each of them")
         caller = self._callers.get(link)
         if caller is None:
-            caller = self._callers[link] = _Caller()
+            caller = self._callers[link] = _Caller(self._ids.next_session_id())
             link.on_closed.append(partial(self._link_closed, link))
         error = self._refusal_of_request(link, request)
         if error is not None:
@@ -258,8 +261,17 @@ class Relayed:
         def begun(session: RelayedSession) -> None:
             caller.sessions[request.number] = session
             session.offers_pops = True
+            session.relayed_over = caller.number if request.authors else 0
 
         self.run(request, answered, begun)
+
+    def _send_back(self, event: AuditEvent) -> bool:
+        """Send an audit event to its client's node; return False if the link has ended."""
+        for link, caller in self._callers.items():
+            if caller.number == event.relayed_over:
+                link.send(messages.AUDIT, encode_events([event]))
+                return True
+        return False
 
     def _refusal_of_request(self, link: Link, request: Request) -> RedanError | None:
         if not 0 <= request.db < len(self._machine.databases):

@@ -138,6 +138,11 @@ class Machine:
         return sum(database.changes for database in self.databases)
 
     @property
+    def payload(self) -> bytes:
+        """The payload of the entry that is being applied."""
+        return self._payload
+
+    @property
     def finished_index(self) -> int:
         """The index of the last entry that has been applied to its end."""
         return self.index - (self.context.applying or self.is_paused)
@@ -375,6 +380,8 @@ class Machine:
                 # A long write may have run speculatively before it was proposed.
                 if speculations and (result := speculations.commit(spec, context, args)):
                     [reply] = result
+                    if spec.is_audited(args) and type(reply) is not ErrorReply:
+                        self.tables.on_audited(args, reply, context.db.index, [args])
                 else:
                     reply = function(context, args)
             except Exception as error:

@@ -45,6 +45,7 @@ class FakeMachine:
         self.context = Context(clock, self.databases, lambda _index: random.Random(1))
         self.memory = FakeMemory()
         self.level = NEWEST_LEVEL
+        self.finished_index = 0
 
     def watches_with(self, _name: bytes) -> WatchTable:
         """Return the only table of watches."""

@@ -22,9 +22,11 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final, Required, TypedDict, TypeVar, Unpack
 
+from kvservice.commands.base.audited import audited
 from kvservice.commands.base.growth import copying
 from kvservice.commands.base.sliced_reads import sliced
 from kvservice.errors import RequestError
+from kvservice.protocol.auditing import Audit
 from kvservice.protocol.reply import Reply, Status
 from kvservice.protocol.syntax import Argument, parse, words_of
 from kvservice.protocol.table import (
@@ -86,6 +88,7 @@ class Fields(TypedDict, total=False):
     changes_only_tables: bool
     changes: ChangeFinder
     shows_time: bool
+    audit: Audit
     sizes_after: Callable[[Args, SizeOf], dict[bytes, int]]
 
 
@@ -215,7 +218,8 @@ class CommandGroup:
             def make(table: CommandTable) -> list[CommandSpec]:
                 handler = partial(run, table) if with_table else run
                 counted = table.by_name[counts_as] if counts_as else None
-                return [CommandSpec(name.decode().lower(), handler, arity, flags(words), counts_as=counted, **fields)]
+                spec = CommandSpec(name.decode().lower(), handler, arity, flags(words), counts_as=counted, **fields)
+                return [audited(spec)]
 
             self.internal_makers.append(make)
             return run
@@ -262,6 +266,7 @@ def _spec_of(run: Any, syntax: str, its_flags: frozenset[str], fields: dict[str,
         name, run, arity, its_flags, positions, categories=categories, arguments=arguments, tips=tips,
         key_access=key_access, key_count_at=count_at, **fields,
     )  # fmt: skip
+    spec = audited(spec)
     if copies_to is not None:
         spec = copying(spec, copies_to)
     return sliced(spec) if is_sliced else spec

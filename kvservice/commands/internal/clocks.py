@@ -28,6 +28,7 @@ from kvservice.commands.hashes.expired_fields import remove_expired_fields
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import PIECE, each, paced
 from kvservice.keyspace.sliced_sort import sorted_with_pauses
+from kvservice.protocol.auditing import Audit, State
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args, no_keys
 from kvservice.state_machine.context import Context
@@ -55,7 +56,7 @@ def _ahead(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(BACK, 3, "write", level=LEVEL_8)
+@command.internal(BACK, 3, "write", level=LEVEL_8, audit=Audit(step_of=State.TIME))
 def _back(ctx: Context, args: Args) -> Reply:
     clock, selected = ctx.clock, ctx.db
     ctx.expect(LONG)

@@ -34,6 +34,7 @@ from kvservice.commands.internal.importing import UNLIMITED
 from kvservice.commands.strings.strings import set_pairs
 from kvservice.errors import ImportRefused
 from kvservice.keyspace.pausing import paced
+from kvservice.protocol.auditing import Audit
 from kvservice.protocol.payload import groups_of
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import EVERY_KEY, NAME_OF, Args, CheckedAs, CommandSpec, CommandTable
@@ -69,7 +70,7 @@ def _get(ctx: Context, _args: Args) -> Reply:
     return [table.evicted, *(table.running or ())]
 
 
-@command.internal(BEGIN, 5, "write", checked_as=AS_RESTORE)
+@command.internal(BEGIN, 5, "write", checked_as=AS_RESTORE, audit=Audit("BeginImport", lambda args: args[4:]))
 def _begin(ctx: Context, args: Args) -> Reply:
     importer, address, source_id, mode = map(bytes, args[1:])
     table = ctx.tables.of(ImportTable)

@@ -43,6 +43,7 @@ from kvservice.keyspace.pausing import pieces
 from kvservice.keyspace.sliced_sort import sorted_with_pauses
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.values import Value, compact
+from kvservice.protocol.auditing import Audit
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import EVERY_KEY, Args, CheckedAs, CommandSpec, CommandTable
 from kvservice.rdb import expiring_hashes
@@ -176,8 +177,9 @@ def _bytes_imported(args: Args) -> int:
 
 
 @command.internal(
-    KEYS, 5, "write denyoom", checked_as=CheckedAs("restore", EVERY_KEY), sizes_after=adding(_bytes_imported)
-)
+    KEYS, 5, "write denyoom", checked_as=CheckedAs("restore", EVERY_KEY), sizes_after=adding(_bytes_imported),
+    audit=Audit("ImportKeys", lambda _args: [b"REPLACE"], applies=lambda args: bool(int(args[1]) & REPLACE)),
+)  # fmt: skip
 def import_keys(ctx: Context, args: Args) -> Reply:
     """Store whole keys."""
     run = _Import(ctx, args)

@@ -23,12 +23,13 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.lookup import raw_of
-from kvservice.commands.generic.keys import delete
+from kvservice.commands.generic.keys import remove_keys
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import paced, pieces
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES
+from kvservice.protocol.auditing import Audit
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import KEY_RANGE, Args, CheckedAs
 from kvservice.state_machine.context import Context
@@ -129,7 +130,13 @@ def confirm_ordered(_context: Context, _args: Args) -> Reply:
 
 
 @command.internal(
-    DELETE_RANGE, 4, "write", counts_as=b"DEL", checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range
+    DELETE_RANGE,
+    4,
+    "write",
+    counts_as=b"DEL",
+    checked_as=CheckedAs("del", KEY_RANGE),
+    slot_keys=of_range,
+    audit=Audit("DeleteRange", lambda args: args[1:3]),
 )
 def delete_range(context: Context, args: Args) -> Reply:
     """Remove the first keys of a range, or all of them, and return their number."""
@@ -138,7 +145,7 @@ def delete_range(context: Context, args: Args) -> Reply:
     if not count and len(keys) > DELETED_MAX:
         raise RangeTooLong
     with db.deleting_range(keys):
-        return delete(context, [DELETE_RANGE, *keys])
+        return remove_keys(context, [DELETE_RANGE, *keys])
 
 
 def first_live(db: Database, first: bytes, end: bytes | None, count: int) -> list[bytes]:

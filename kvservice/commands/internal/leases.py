@@ -27,6 +27,7 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.keyspace.events import GENERIC
+from kvservice.protocol.auditing import Audit
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CheckedAs, KeySpec
 from kvservice.state_machine.context import Context
@@ -93,7 +94,7 @@ def keep(context: Context, args: Args) -> Reply:
     return lease.ttl_ms
 
 
-@command.internal(REVOKE, 2, "write", checked_as=CheckedAs("set"), slot_keys=at_home)
+@command.internal(REVOKE, 2, "write", checked_as=CheckedAs("set"), slot_keys=at_home, audit=Audit("LeaseRevoke"))
 def revoke(context: Context, args: Args) -> Reply:
     """End a lease, and remove its keys."""
     lease, table = live(context, args[1]), context.tables.of(LeaseTable)

@@ -12,6 +12,7 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.shared_state import change_settings, check_is_home, note_change
+from kvservice.protocol.auditing import Audit, State
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
@@ -26,7 +27,7 @@ VOTER_MEMORY: Final = b"REDAN.VOTER.MEMORY"
 command = CommandGroup()
 
 
-@command.internal(CHANGE, -3, "write")
+@command.internal(CHANGE, -3, "write", audit=Audit(step_of=State.SETTINGS))
 def _change(context: Context, args: Args) -> Reply:
     check_is_home(context)
     words = args[1:]

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import PlanRefused
+from kvservice.protocol.auditing import Audit, State
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import EVERY_KEY, Args, CheckedAs
 from kvservice.state_machine.context import Context
@@ -76,7 +77,7 @@ def _restored(context: Context, args: Args) -> Reply:
 
 
 # A shard refuses all other commands until it is adopted, hence "loading".
-@command.internal(ADOPT, -1, "write loading")
+@command.internal(ADOPT, -1, "write loading", audit=Audit(step_of=State.SHARDS))
 def _adopt(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     if len(args) > 1:

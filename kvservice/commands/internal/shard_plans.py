@@ -36,6 +36,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.shared_state import copy_shared, encode_shared
 from kvservice.errors import PlanRefused
 from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.protocol.auditing import Audit, State
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
@@ -63,7 +64,7 @@ NOT_PREPARED: Final = "the cluster is not prepared for shards; run `redan ctl sh
 command = CommandGroup()
 
 
-@command.internal(PREPARE, -2, "write")
+@command.internal(PREPARE, -2, "write", audit=Audit(step_of=State.SHARDS))
 def _prepare(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     if table.plan is not None:
@@ -77,7 +78,7 @@ def _prepare(context: Context, args: Args) -> Reply:
     return first
 
 
-@command.internal(UNPREPARE, 1, "write")
+@command.internal(UNPREPARE, 1, "write", audit=Audit(step_of=State.SHARDS))
 def _unprepare(context: Context, _args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     if table.plan is not None:
@@ -125,7 +126,7 @@ def _add_shard(table: ShardTable, words: Args, owners: tuple[ShardState, ...]) -
     return _write(table, plan, shards=tuple(shards))
 
 
-@command.internal(GOAL, -4, "write")
+@command.internal(GOAL, -4, "write", audit=Audit(step_of=State.SHARDS))
 def _goal(context: Context, args: Args) -> Reply:
     table = context.tables.of(ShardTable)
     plan = _plan_at_home(table)
@@ -178,7 +179,7 @@ def copy_of(tables: StateTables) -> tuple[bytes, bytes]:
 
 
 # A new shard refuses all other commands until this one has run, hence "loading".
-@command.internal(COPY, -3, "write loading")
+@command.internal(COPY, -3, "write loading", audit=Audit(step_of=State.USERS | State.SETTINGS | State.SHARDS))
 def _copy(context: Context, args: Args) -> Reply:
     table, number, plan = context.tables.of(ShardTable), int(args[1]), Plan.decode(args[2])
     if number == HOME or (table.plan is not None and number != table.number):

@@ -17,6 +17,7 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.shared_state import check_is_home, note_change
+from kvservice.protocol.auditing import Audit, State
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
@@ -31,7 +32,7 @@ IF_NEW: Final = b"IFNEW"
 command = CommandGroup()
 
 
-@command.internal(USER, 4, "write")
+@command.internal(USER, 4, "write", audit=Audit(shown=lambda args: args[1:2], step_of=State.USERS))
 def _user(context: Context, args: Args) -> Reply:
     check_is_home(context)
     is_changed = context.tables.of(UserTable).replace(*map(bytes, args[1:]))
@@ -40,7 +41,13 @@ def _user(context: Context, args: Args) -> Reply:
     return int(is_changed)
 
 
-@command.internal(DEFAULT_USER, 5, "write", level=8)
+@command.internal(
+    DEFAULT_USER,
+    5,
+    "write",
+    level=8,
+    audit=Audit(shown=lambda _args: [b"default", b"requirepass"], step_of=State.USERS),
+)
 def _default_user(context: Context, args: Args) -> Reply:
     check_is_home(context)
     is_changed = context.tables.of(UserTable).replace_default(*map(bytes, args[1:]))
@@ -49,7 +56,7 @@ def _default_user(context: Context, args: Args) -> Reply:
     return int(is_changed)
 
 
-@command.internal(USERS, -2, "write")
+@command.internal(USERS, -2, "write", audit=Audit(shown=lambda _args: [b"load"], step_of=State.USERS))
 def _users(context: Context, args: Args) -> Reply:
     check_is_home(context)
     table = context.tables.of(UserTable)

@@ -29,6 +29,7 @@ from kvservice.commands.scripting.scripts import (
 )
 from kvservice.commands.scripting.shebang import library_name
 from kvservice.errors import RequestError
+from kvservice.protocol.auditing import AUDITED, Audit, no_words
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status
 from kvservice.protocol.table import Args, Handler, Plane
@@ -121,6 +122,7 @@ command.container("function", "Commands that manage libraries of functions.", HE
 @command(
     "function|delete library-name", "write noscript", since="7.0.0",
     tips="request_policy:all_shards response_policy:all_succeeded",
+    audit=AUDITED,
 )  # fmt: skip
 def delete(ctx: Context, args: Args) -> Reply:
     """Removes a library."""
@@ -143,6 +145,7 @@ def dump(ctx: Context, _args: Args) -> Reply:
 @command(
     "function|flush [async<ASYNC | SYNC>]", "write noscript", since="7.0.0", complexity=OF_LIBRARIES,
     tips="request_policy:all_shards response_policy:all_succeeded",
+    audit=AUDITED,
 )  # fmt: skip
 def flush(ctx: Context, args: Args) -> Reply:
     """Removes all libraries."""
@@ -191,6 +194,7 @@ def list_(ctx: Context, args: Args) -> Reply:
 @command(
     "function|load [REPLACE] function-code", "write denyoom noscript", since="7.0.0",
     tips="request_policy:all_shards response_policy:all_succeeded", is_script=True,
+    audit=Audit(shown=no_words),
 )  # fmt: skip
 def load(ctx: Context, args: Args) -> Work:
     """Loads a library of functions."""
@@ -256,6 +260,7 @@ def sources_of(payload: bytes, level: int = NEWEST_LEVEL) -> list[bytes]:
 @command(
     "function|restore serialized-value [policy<FLUSH | APPEND | REPLACE>]", "write denyoom noscript", since="7.0.0",
     complexity=OF_LIBRARIES, tips="request_policy:all_shards response_policy:all_succeeded", is_script=True,
+    audit=Audit(shown=lambda args: args[3:]),
 )  # fmt: skip
 def restore(ctx: Context, args: Args) -> Work:
     """Loads libraries from the output of FUNCTION DUMP."""

@@ -11,10 +11,11 @@ from operator import methodcaller
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.generic.keys import delete
+from kvservice.commands.generic.keys import remove_keys
 from kvservice.errors import NoPermission, NotWithShards, RequestError, SearchError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import each_of, pause
+from kvservice.protocol.auditing import AUDITED
 from kvservice.protocol.reply import OK, Reply, SetReply, Status
 from kvservice.protocol.scopes import Scope, without_scope
 from kvservice.protocol.table import Args
@@ -123,7 +124,7 @@ def _check_overlap(table: IndexTable, added: tuple[bytes, ...]) -> None:
             raise RequestError(f"at most {OVERLAP_MAX} prefixes of indexes may match one key; use a narrower PREFIX")
 
 
-@command("ft.create index [option+] SCHEMA field field-option+", "write denyoom", since="8.0.0")
+@command("ft.create index [option+] SCHEMA field field-option+", "write denyoom", since="8.0.0", audit=AUDITED)
 def create(ctx: Context, args: Args) -> Reply:
     """Creates an index on the hashes or documents whose keys have given prefixes."""
     name, scope = without_scope(args[1])
@@ -140,7 +141,7 @@ def create(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command("ft.alter index SCHEMA ADD field+", "write denyoom", since="8.0.0")
+@command("ft.alter index SCHEMA ADD field+", "write denyoom", since="8.0.0", audit=AUDITED)
 def alter(ctx: Context, args: Args) -> Reply:
     """Adds fields to an index, which every node then builds anew."""
     name, definition = find(ctx, *without_scope(args[1]))
@@ -151,6 +152,7 @@ def alter(ctx: Context, args: Args) -> Reply:
 @command(
     "ft.dropindex index [DD]", "write", since="8.0.0", categories="search dangerous",
     complexity="O(N) with DD, where N is the number of keys",
+    audit=AUDITED,
 )  # fmt: skip
 def drop(ctx: Context, args: Args) -> Reply:
     """Drops an index and its aliases, and with DD also deletes the keys that are in it."""
@@ -163,7 +165,7 @@ def drop(ctx: Context, args: Args) -> Reply:
             raise RequestError("FT.DROPINDEX with DD is not supported in or beside a script; send it by itself")
         keys = _keys_in(ctx.databases[0], definition)
         selected, ctx.db = ctx.db, ctx.databases[0]
-        delete(ctx, [b"DEL", *keys])
+        remove_keys(ctx, [b"DEL", *keys])
         ctx.db = selected
     table = ctx.tables.of(IndexTable)
     aliases = [alias for alias, target in table.aliases.items() if target == name]
@@ -206,7 +208,7 @@ def list_indexes(ctx: Context, _args: Args) -> Reply:
     return SetReply(map(status_of, sorted(ctx.tables.of(IndexTable).definitions)))
 
 
-@command("ft.aliasadd alias index", "write denyoom", since="8.0.0")
+@command("ft.aliasadd alias index", "write denyoom", since="8.0.0", audit=AUDITED)
 def add_alias(ctx: Context, args: Args) -> Reply:
     """Gives an index another name."""
     if without_scope(args[1])[0] in ctx.tables.of(IndexTable).aliases:
@@ -214,7 +216,7 @@ def add_alias(ctx: Context, args: Args) -> Reply:
     return update_alias(ctx, args)
 
 
-@command("ft.aliasupdate alias index", "write denyoom", since="8.0.0")
+@command("ft.aliasupdate alias index", "write denyoom", since="8.0.0", audit=AUDITED)
 def update_alias(ctx: Context, args: Args) -> Reply:
     """Gives an index another name, and takes that name from the index that had it."""
     alias, scope = without_scope(args[1])
@@ -231,7 +233,7 @@ def update_alias(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-@command("ft.aliasdel alias", "write", since="8.0.0")
+@command("ft.aliasdel alias", "write", since="8.0.0", audit=AUDITED)
 def delete_alias(ctx: Context, args: Args) -> Reply:
     """Removes an alias."""
     alias, scope = without_scope(args[1])

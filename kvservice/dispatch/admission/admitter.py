@@ -148,6 +148,8 @@ class Admitter:
             spec, args, error = self.transactions.admit(session, spec, args, error)
         if error is None:
             assert spec is not None
+            if spec.may_be_audited and any(self._this_node.audit.audited_in(spec, args)):
+                session.sends_audited = True
             if session.is_in_subscriber_mode and spec.name == "ping" and len(args) <= 2:
                 reply = ping_of_subscriber(args)
             elif spec.group != "pubsub" or (reply := self._reply_to_pubsub(session, spec, args)) is None:

@@ -51,6 +51,9 @@ def is_allowed_at(spec: CommandSpec, level: int) -> bool:
 
 def is_plain(spec: CommandSpec, level: int) -> bool:
     """Return whether a command is plain, as long as it has at most ``fast_path_args_max`` arguments."""
+    # An audited command must not share a session with those of other clients.
+    if spec.audit is not None and not spec.audit.only_many_keys:
+        return False
     return spec.takes_fast_path and spec.sizes_after is None and not spec.needs_order and is_allowed_at(spec, level)
 
 

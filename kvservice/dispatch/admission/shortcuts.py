@@ -189,7 +189,7 @@ class Shortcuts:
             return None
         for command in commands_in(args):
             inner = self._plain.get(command[0])
-            if inner is None or not (inner.keys.first and inner.arity_min <= len(command) <= inner.arity_max):
+            if inner is None or not (inner.keys.first and inner.arity_min <= len(command) <= inner.fast_path_args_max):
                 return None
         return spec
 

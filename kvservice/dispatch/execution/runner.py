@@ -110,7 +110,7 @@ class Runner:
         self.write_costs: WriteCosts | None = None
         """Takes the time of each call, while writes are slowed."""
         self.running: Call | None = None
-        """The running call, if it is from a client of this node. Reliable only with ``needs_author``."""
+        """The running call, if it is from a client of this node. For reads, reliable only with ``needs_author``."""
         self.needs_author = False
         """Whether client tracking needs to know which client changes a key."""
         self.wall_clock_ms: Callable[[], int] = unconnected(lambda: time_ns() // 1_000_000)
@@ -128,6 +128,8 @@ class Runner:
         self.on_configuration: list[Callable[[Configuration], None]] = []
         self.on_restore: list[Callable[[InstallSnapshot], None]] = []
         self.on_write_answered: list[Callable[[Call | None], None]] = []
+        self.on_unknown: Callable[[Call], None] = unconnected()
+        """Called with a forwarded call that is answered with an unknown outcome."""
         self.intercept: Callable[[Session, int, list[CommandSpec], list[Args], list[Reply]], bool] | None = None
         """With shards, is offered the arguments of ``deliver``, and returns True if it takes them (shards/unrouted)."""
 
@@ -409,6 +411,8 @@ class Runner:
                     self.stats.rejected(None, reply.cause)
                 if isinstance(reply.cause, OutcomeUnknownError):
                     session.is_in_doubt = True
+                    if not isinstance(reply.cause, ReplyTooLong):
+                        self.on_unknown(call)
             elif was_in_doubt and spec.is_write:
                 # Only a successful write ends the doubt: one that the leader refused never reached its log.
                 session.is_in_doubt = False

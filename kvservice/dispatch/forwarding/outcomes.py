@@ -45,6 +45,7 @@ class SentCalls:
         self._machine = runner.machine
         self._forwarder = forwarder
         self._replay = runner.replay
+        self._audited = forwarder.audited.by_id
         self._term = 0
         """The term of the last entry that this node did not propose."""
 
@@ -57,13 +58,15 @@ class SentCalls:
             forwarder.log_begins(entry.term)
         payload = entry.payload
         batches = forwarder.batches
-        is_waiting = entry.kind == COMMANDS and (forwarder.waiting or batches.writes)
+        is_waiting = entry.kind == COMMANDS and (forwarder.waiting or batches.writes or self._audited)
         start = end_of_origin_header(payload) if is_waiting else 0
         places: list[Any] = places_of(forwarder.origin, payload) if start else []
         if not places:
             self._replay(entry)
             return
         sent = self._unanswered(places) if forwarder.waiting else []
+        if self._audited:
+            sent = self._with_audited(sent, places)
         placed = batches.take_placed(entry.term, payload, start, places)
         # Batches follow all calls in an entry, and each begins and ends in database 0.
         done = placed[0].start if placed else len(payload)
@@ -90,6 +93,26 @@ class SentCalls:
             if (call := waiting.get(places[at])) is not None and call.link is not None and not call.is_in_doubt
         ]
 
+    def _with_audited(self, sent: list[Sent], places: list[Any]) -> list[Sent]:
+        """Add the audited calls that are answered already. They have the id 0."""
+        by_id = {each.call_id: each for each in sent}
+        found: list[Sent] = []
+        for call_id, where, length in zip(places[::3], places[1::3], places[2::3], strict=True):
+            self._forwarder.audited.found(call_id)
+            if call_id in by_id:
+                found.append(Sent(call_id, by_id[call_id].waiting, where, length))
+            elif call_id in self._audited and isinstance(where, int):
+                found.append(Sent(0, self._audited[call_id], where, length))
+        return found
+
+    def _replay_as(self, call: Call, payload: bytes, db: int) -> int:
+        """Apply a call's writes without its replies; return the database selected last."""
+        self._runner.running = call
+        try:
+            return self._machine.replay(payload, db)
+        finally:
+            self._runner.running = None
+
     def _sent_before(self, waiting: PendingCall) -> list[tuple[int, PendingCall]]:
         """Return, with their ids, the earlier calls of a call's session that have no replies yet, in order."""
         session = waiting.call.session
@@ -110,6 +133,10 @@ class SentCalls:
             if done < start:
                 db = machine.replay(payload[done:start], db)
                 done = start
+            if not call_id:
+                db = self._replay_as(waiting.call, payload[start : start + length], db)
+                done += length
+                continue
             # The session's earlier calls are unanswered too. Its reads see here what they saw on the leader.
             for earlier_id, earlier in self._sent_before(waiting):
                 call = earlier.call
@@ -131,6 +158,9 @@ class SentCalls:
             else:
                 # The leader refused a part of it, or its replies were too long to be kept.
                 waiting.replies = _unknown(waiting)
+            if call_id in self._audited and isinstance(where, int) and done == start:
+                db = self._replay_as(call, payload[start : start + length], db)
+                done += length
             answered.append((call_id, waiting))
         machine.replay(payload[done:], db)
         # The leader has counted this node's calls.

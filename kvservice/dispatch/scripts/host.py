@@ -19,6 +19,7 @@ from kvservice.dispatch.limits.reserved_memory import LARGE_BYTES, ReservedMemor
 from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.limits.write_limits import Growth
 from kvservice.dispatch.router import Router
+from kvservice.dispatch.scripts.audit_notes import AuditNotes
 from kvservice.dispatch.scripts.parts import CallInParts
 from kvservice.dispatch.scripts.refusals import NOT_ALLOWED
 from kvservice.dispatch.scripts.scheduler import NotBusy
@@ -197,6 +198,14 @@ class ScriptHost:
             session.leave_lane()
             session = CallInParts(self._status, self._timers, self._runner, self._router, call, later)
         return replace(call, session=session, specs=call.specs[:count], commands=call.commands[:count])
+
+    def new_audit_notes(self) -> AuditNotes:
+        """Return empty notes for a batch."""
+        return AuditNotes(self._this_node.audit, self._ids.incarnation)
+
+    def write_audit_notes(self) -> None:
+        """Write this node's audit events from the entry that is being applied."""
+        self._this_node.audit.write_notes(self._machine.payload, self._ids.incarnation)
 
     def set_busy(self, is_busy: bool) -> None:
         """Begin or stop refusing commands as busy. Those that wait for the end of the script are refused too."""

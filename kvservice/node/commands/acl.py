@@ -26,6 +26,8 @@ from kvservice.node.acl.users import DEFAULT
 from kvservice.node.commands.other_nodes import WRITES_REMAIN, has_other_nodes
 from kvservice.node.ports import ServerCall
 from kvservice.node.shared_password import NOT_SHARED, shares_password
+from kvservice.observability.shown_commands import REDACTED
+from kvservice.protocol.auditing import Audit, State
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
 from kvservice.protocol.table import Args, Plane, leaf
 
@@ -197,6 +199,13 @@ def set_password(call: ServerCall, password: str) -> Pending:
     return Change(call, DEFAULT, change).begin_or_fail()
 
 
+def _without_secrets(args: Args) -> Args:
+    """Return the name and the rules of ACL SETUSER. Of a password or a hash, only the sign before it is left."""
+    return [
+        word[:1] + REDACTED if word[:1] in b"><#!" and word else REDACTED if b">" in word else word for word in args[2:]
+    ]
+
+
 def _without_password(rule: bytes) -> bytes:
     """Return a rule with the hash in place of a password."""
     if rule[:1] not in (b">", b"<"):
@@ -228,7 +237,7 @@ def cat(call: ServerCall, args: Args) -> Reply:
     return [spec.name.encode() for spec in call.node.table.with_subcommands() if category in spec.categories]
 
 
-@command("acl|deluser username+", "admin noscript loading stale", since="6.0.0")
+@command("acl|deluser username+", "admin noscript loading stale", since="6.0.0", audit=Audit(through=State.USERS))
 def deluser(call: ServerCall, args: Args) -> Reply | Pending:
     """Removes users, and closes their connections."""
     if DEFAULT in args[2:]:
@@ -303,7 +312,7 @@ def list_(call: ServerCall, _args: Args) -> Reply:
     ]
 
 
-@command("acl|load", "admin noscript loading stale", since="6.0.0")
+@command("acl|load", "admin noscript loading stale", since="6.0.0", audit=Audit(through=State.USERS))
 def load(call: ServerCall, _args: Args) -> Pending:
     """Replaces all users by those of the aclfile."""
     if call.node.permissions.file is None:
@@ -350,7 +359,12 @@ def save(call: ServerCall, _args: Args) -> Reply | Pending:
     return OK if call.node.permissions.file is None else call.node.permissions.file.save()
 
 
-@command("acl|setuser username [rule+]", "admin noscript loading stale", since="6.0.0")
+@command(
+    "acl|setuser username [rule+]",
+    "admin noscript loading stale",
+    since="6.0.0",
+    audit=Audit(shown=_without_secrets, through=State.USERS),
+)
 def setuser(call: ServerCall, args: Args) -> Reply | Pending:
     """Creates a user, or changes its rules."""
     name = bytes(args[2])

@@ -30,6 +30,8 @@ from kvservice.node.ports import ServerCall
 from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, SENT_TO_PEERS, stored_value
 from kvservice.node.shared_password import check_own_password, is_new_password, shares_password, shown_password
 from kvservice.node.this_node import ThisNode
+from kvservice.observability.shown_commands import redacted
+from kvservice.protocol.auditing import Audit, State
 from kvservice.protocol.glob import is_literal, matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
@@ -306,6 +308,7 @@ def rewrite(_call: ServerCall, _args: Args) -> Reply:
 @command(
     "config|set parameter_value(parameter value)+", _ADMIN, since="2.0.0", complexity=_OF_SETTINGS,
     tips="request_policy:all_nodes response_policy:all_succeeded",
+    audit=Audit(shown=lambda args: redacted(args)[2:], through=State.SETTINGS | State.USERS),
 )  # fmt: skip
 def set_(call: ServerCall, args: Args) -> Reply | Pending:
     """Changes settings while the node runs.

@@ -20,6 +20,7 @@ from kvservice.commands.internal.debug_reads import INSPECT, POSITION, VALUE_DIG
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
 from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.protocol.auditing import Audit
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status, Verbatim
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
@@ -91,7 +92,17 @@ def is_local(session: Session) -> bool:
         return False
 
 
-@command("debug", "admin noscript loading stale", since="1.0.0", arity=-2)
+CHANGING: Final = (b"POPULATE", b"RELOAD", b"SET-ACTIVE-EXPIRE", b"PAUSE-CRON")
+"""The subcommands that change keys, or whether they expire."""
+
+
+@command(
+    "debug",
+    "admin noscript loading stale",
+    since="1.0.0",
+    arity=-2,
+    audit=Audit(applies=lambda args: args[1].upper() in CHANGING),
+)
 def debug(call: ServerCall, args: Args) -> Reply | Pending:
     """Commands for testing."""
     allowed = call.node.config.enable_debug_command

@@ -14,7 +14,7 @@ Leaves to the caller: registering before the first Machine is created (``node/co
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, Protocol, Self, TypeVar
 
 import google_crc32c
@@ -79,8 +79,15 @@ def register(table_class: type, table_format: TableFormat) -> None:
     CLASSES_BY_CODE[table_format.code] = table_class
 
 
+def unaudited(_args: Sequence[bytes], _reply: Any, _db: int, _writes: list[Sequence[bytes]]) -> None:
+    """Ignore an audited command, where no client can have sent it."""
+
+
 class StateTables:
     """The tables of one machine."""
+
+    on_audited: Callable[[Sequence[bytes], Any, int, list[Sequence[bytes]]], None] = staticmethod(unaudited)
+    """Takes an audited command that has run, its reply and database, and the writes that the log has for it."""
 
     def __init__(self) -> None:
         self._tables: dict[type, StateTable] = {each: each() for each in TABLE_FORMATS}

@@ -142,7 +142,7 @@ def test_number_of_suppressed_log_lines_is_reported_even_if_nothing_else_is_logg
 ) -> None:
     monkeypatch.setattr(log_limit, "WINDOW_SECONDS", 0.5)
     told: SimpleQueue[int] = SimpleQueue()
-    limit = log_limit.LogLimit(lambda _kind, count: told.put(count))
+    limit = log_limit.LogLimit(lambda _kind, left_out: told.put(left_out.count))
     admitted = sum(limit.admits(("a", "b")) for _ in range(LINES_MAX + 1000))
     while admitted < LINES_MAX + 1000:
         admitted += told.get(timeout=30)

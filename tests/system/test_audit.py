@@ -1,0 +1,356 @@
+"""The audit trail: one event, on the node that received the command, with the index of its entry."""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from hashlib import sha256
+from importlib import import_module
+from itertools import count
+from pathlib import Path
+from typing import Any
+from urllib.request import Request, urlopen
+
+import grpc
+import pytest
+import redis
+
+from kvservice.commands.base.declare import REFUSED
+from kvservice.grpc.audited_methods import AUDITED_METHODS
+from kvservice.node.commands.registry import TABLE
+from kvservice.observability.log_limit import LINES_MAX
+from kvservice.protocol.auditing import MANY_KEYS
+from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
+from redan.kv.v1 import kv_pb2, kv_pb2_grpc
+from redan.migration.v1 import migration_pb2, migration_pb2_grpc
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, KEEPS_CLIENTS, SECRET, ClusterProcesses
+from tests.harness.process import NodeProcess
+from tests.harness.shard_processes import ShardProcesses
+from tests.harness.waiting import until
+
+PASSWORD = "pw-4711"
+LOGIN = (("authorization", "Basic aW50ZXJuOnB3LTQ3MTE="),)
+LIBRARY = "#!lua name=lib\nredis.register_function('wipe', function() return redis.call('FLUSHDB') end)"
+MANY = [f"{{k}}{number}" for number in range(MANY_KEYS)]
+WRITES: dict[str, list[Any]] = {
+    "ft.create": ["i", "SCHEMA", "a", "TAG"], "ft.alter": ["i", "SCHEMA", "ADD", "b", "TAG"],
+    "ft.aliasadd": ["a", "i"], "ft.aliasupdate": ["a", "i"], "ft.aliasdel": ["a"], "ft.dropindex": ["i", "DD"],
+    "function|load": [LIBRARY], "function|delete": ["lib"], "function|restore": [], "function|flush": [],
+    "script|flush": [], "del": MANY, "unlink": MANY * 6, "swapdb": ["0", "1"], "flushdb": [], "flushall": [],
+}  # fmt: skip
+"""In an order in which each succeeds."""
+NODE_COMMANDS: dict[str, list[Any]] = {
+    "acl|setuser": ["guest", "on", f">{PASSWORD}", f"#{sha256(PASSWORD.encode()).hexdigest()}"],
+    "acl|deluser": ["guest"], "config|set": ["maxmemory-policy", "noeviction"], "debug": ["POPULATE", "1"],
+}  # fmt: skip
+NOT_AUDITED = {
+    "reads, or changes single keys": "keys sort sort_ro restore restore-asking pfdebug pfselftest publish",
+    "only shows something": "info role lastsave monitor sync replconf acl|dryrun acl|getuser acl|list acl|log "
+    "acl|users config|get module|list client|list cluster|replicas cluster|slaves cluster|count-failure-reports",
+    "what it calls is audited": "eval evalsha fcall script|load",
+    "changes nothing that is stored": "client|kill client|no-evict client|pause client|unblock client|unpause "
+    "config|resetstat shutdown save bgsave bgrewriteaof acl|save slowlog|get slowlog|len slowlog|reset latency|doctor "
+    "latency|graph latency|histogram latency|history latency|latest latency|reset",
+    "refused, or without effect": "config|rewrite replicaof slaveof cluster|addslots cluster|addslotsrange "
+    "cluster|bumpepoch cluster|delslots cluster|delslotsrange cluster|failover cluster|flushslots cluster|forget "
+    "cluster|meet cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch cluster|setslot",
+}
+OTHER_METHODS = {
+    "changes no data": "Status ListMembers TakeSnapshot CompareMembers ListShards BeginBackup ReadSnapshot ReadLog "
+    "RecordBackup ReadShards GetImport HoldPlan",
+    "sends audited commands": "BeginImport ImportKeys Replay ApplyCommands",
+    "continues an import": "ImportPiece ReleaseDeadlines EndImport",
+}
+_marks = count()
+
+
+def words_of(reasons: dict[str, str]) -> set[str]:
+    return set(" ".join(reasons.values()).split())
+
+
+def test_every_dangerous_command_is_audited_or_has_a_reason() -> None:
+    specs = [spec for spec in TABLE.with_subcommands() if not spec.summary.startswith(REFUSED)]
+    audited = {spec.name for spec in specs if spec.audit is not None}
+    candidates = {
+        spec.name
+        for spec in specs
+        if "dangerous" in spec.categories or (spec.is_write and (spec.is_script or not spec.key_access))
+    }
+    assert candidates - audited == words_of(NOT_AUDITED)
+    assert audited == {*WRITES, *NODE_COMMANDS, "acl|load"}
+
+
+def test_every_administrative_method_is_audited_or_has_a_reason() -> None:
+    modules = [import_module(f"redan.{it}.v1.{it}_pb2") for it in ("cluster", "repair", "shard", "backup", "migration")]
+    services = [service for module in modules for service in module.DESCRIPTOR.services_by_name.values()]
+    methods = {method.name for service in services for method in service.methods}
+    assert methods - AUDITED_METHODS.keys() == words_of(OTHER_METHODS)
+
+
+def intern_at(node: NodeProcess) -> redis.Redis:
+    port = node.addresses["resp"][1]
+    client = redis.Redis(port=port, username="intern", password=PASSWORD, single_connection_client=True, retry=None)
+    client.response_callbacks.clear()
+    return client
+
+
+def add_intern(node: NodeProcess) -> None:
+    node.client().execute_command("ACL", "SETUSER", "intern", "on", f">{PASSWORD}", "~*", "&*", "+@all")
+
+
+def events_of(node: NodeProcess) -> list[dict[str, Any]]:
+    return [line for line in node.events() if line["event"] == "audit"]
+
+
+def all_events_of(node: NodeProcess) -> list[dict[str, Any]]:
+    """Return a node's events once it has applied and logged all earlier ones, as a later event shows."""
+    name = f"mark-{next(_marks)}"
+    node.client().execute_command("ACL", "SETUSER", name)
+    until(lambda: any(line.get("arguments") == name for line in events_of(node)), "the last event")
+    return [line for line in events_of(node) if not line.get("arguments", "").startswith("mark-")]
+
+
+@contextmanager
+def recorded(node: NodeProcess, others: list[Any] = []) -> Iterator[list[dict[str, Any]]]:  # noqa: B006
+    """Collect the events that a block leaves on a node, and assert that it leaves none on the others."""
+    before = [len(all_events_of(each)) for each in (node, *others)]
+    found: list[dict[str, Any]] = []
+    yield found
+    found += all_events_of(node)[before[0] :]
+    assert [all_events_of(each)[skipped:] for each, skipped in zip(others, before[1:], strict=True)] == [[]] * len(
+        others
+    )
+
+
+def stub_at(node: Any) -> Any:
+    return kv_pb2_grpc.KVServiceStub(grpc.insecure_channel(node.grpc_endpoint))
+
+
+def encoded(args: list[Any]) -> list[bytes]:
+    return [word if isinstance(word, bytes) else word.encode() for word in args]
+
+
+def routes_at(node: Any) -> dict[str, Callable[[list[Any]], object]]:
+    client, stub = intern_at(node), stub_at(node)
+
+    def in_multi(args: list[Any], *, watch: bool = False, beside: tuple[str, ...] = ("PING",)) -> None:
+        for each in [*[["WATCH", "w"]] * watch, ["MULTI"], beside, args]:
+            client.execute_command(*each)
+        if isinstance(reply := client.execute_command("EXEC")[-1], Exception):
+            raise reply
+
+    def twice(args: list[Any]) -> None:
+        request = kv_pb2.ExecuteRequest(args=encoded(args), request_id=f"id-{next(_marks)}")
+        stub.Execute(request, metadata=LOGIN)
+        stub.Execute(request, metadata=LOGIN)
+
+    def in_txn(args: list[Any]) -> None:
+        not_run = [kv_pb2.Command(args=[b"FLUSHALL"])]
+        stub.Txn(kv_pb2.TxnRequest(success=[kv_pb2.Command(args=encoded(args))], failure=not_run), metadata=LOGIN)
+
+    def over_http(args: list[Any]) -> None:
+        body = json.dumps({"command": args}).encode()
+        headers = {"Content-Type": "application/json", **dict(LOGIN)}
+        urlopen(Request(f"http://127.0.0.1:{node.addresses['admin'][1]}/v1/command", body, headers)).close()
+
+    def in_pipeline(args: list[Any]) -> None:
+        # On a follower, APPEND has the commands around it forwarded.
+        client.pipeline(transaction=False).append("p", "x").execute_command(*args).get("p").execute()
+
+    return {
+        "alone": lambda args: client.execute_command(*args),
+        "pipeline": in_pipeline,
+        "multi": in_multi,
+        "watch": lambda args: in_multi(args, watch=True),
+        "multi with a node command": lambda args: in_multi(args, beside=("CLIENT", "ID")),
+        "multi with a script": lambda args: in_multi(args, beside=("EVAL", "return 1", "0")),
+        "script": lambda args: client.execute_command("EVAL", "return redis.call(unpack(ARGV))", "0", *args),
+        "request id": twice,
+        "txn": in_txn,
+        "http": over_http,
+    }
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
+    options = ("--fsync", "os", "--enable-debug-command", "yes", *SECRET)
+    with ClusterProcesses(tmp_path_factory.mktemp("audit"), 3, *options) as started:
+        add_intern(started.leader())
+        yield started
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_each_command_leaves_one_event_on_each_route(cluster: ClusterProcesses, role: str) -> None:
+    node = cluster.leader() if role == "leader" else cluster.followers()[0]
+    empty_dump = intern_at(node).execute_command("FUNCTION", "DUMP")
+    for route, send in routes_at(node).items():
+        names = [name for name in WRITES if route != "script" or "|" not in name]
+        names = [name for name in names if route != "http" or name != "function|restore"]
+        with recorded(node, [each for each in cluster.running() if each is not node]) as found:
+            for name in names:
+                send(
+                    [*name.upper().split("|"), *([empty_dump, "FLUSH"] if name == "function|restore" else WRITES[name])]
+                )
+        assert [line["command"] for line in found] == [name.upper().replace("|", " ") for name in names], route
+        assert {(line["user"], line["address"][:10], line["outcome"]) for line in found} == {
+            ("intern", "127.0.0.1:", "done")
+        }, route
+        indexes = [line["index"] for line in found]
+        assert indexes == sorted(set(indexes)), route
+
+
+@pytest.mark.parametrize("route", ["alone", "watch", "script"])
+def test_index_is_that_of_the_entry(cluster: ClusterProcesses, route: str) -> None:
+    node = cluster.followers()[0]
+    stub, send = stub_at(node), routes_at(node)[route]
+    with recorded(node) as found:
+        before = stub.Set(kv_pb2.SetRequest(key=b"k", value=b"v")).header.index
+        send(["FLUSHALL"])
+        after = stub.Get(kv_pb2.GetRequest(key=b"k")).header.index
+    assert before < found[0]["index"] <= after
+
+
+def test_node_commands_and_typed_calls_leave_events_without_secrets(cluster: ClusterProcesses) -> None:
+    node = cluster.followers()[0]
+    client, stub = intern_at(node), stub_at(node)
+    imports = migration_pb2_grpc.MigrationServiceStub(grpc.insecure_channel(node.grpc_endpoint))
+    with recorded(node, [cluster.leader()]) as found:
+        for name, args in NODE_COMMANDS.items():
+            client.execute_command(*name.split("|"), *args)
+        stub.DeleteRange(kv_pb2.DeleteRangeRequest(prefix=b"cart:"), metadata=LOGIN)
+        stub.Delete(kv_pb2.DeleteRequest(keys=encoded(MANY), request_id="many"), metadata=LOGIN)
+        lease = stub.LeaseGrant(kv_pb2.LeaseGrantRequest(ttl={"seconds": 60}), metadata=LOGIN).lease_id
+        stub.LeaseRevoke(kv_pb2.LeaseRevokeRequest(lease_id=lease), metadata=LOGIN)
+        imports.BeginImport(migration_pb2.BeginImportRequest(importer="i", flush=True, request_id="b"), metadata=LOGIN)
+        imports.EndImport(migration_pb2.EndImportRequest(importer="i", request_id="e"), metadata=LOGIN)
+    typed = "DeleteRange", "DEL", "LeaseRevoke", "BeginImport"
+    assert [(line["command"], line["user"], line["index"] is not None) for line in found] == [
+        (name, "intern", name != "DEBUG")
+        for name in [
+            "ACL SETUSER",
+            "ACL DELUSER",
+            "CONFIG SET",
+            "DEBUG",
+            "DeleteRange",
+            "DEL",
+            "LeaseRevoke",
+            "BeginImport",
+        ]
+    ]
+    text = node.log_path.read_text()
+    assert PASSWORD not in text
+    assert sha256(PASSWORD.encode()).hexdigest()[:16] not in text
+
+
+def test_command_without_effect_leaves_no_event(cluster: ClusterProcesses) -> None:
+    node = cluster.followers()[0]
+    client = intern_at(node)
+    with recorded(node, [cluster.leader()]) as found:
+        for args in (
+            ["FLUSHALL", "NOW"],
+            ["FT.DROPINDEX", "none"],
+            ["ACL", "SETUSER", "x", "bad"],
+            ["CONFIG", "SET", "x", "1"],
+        ):
+            with pytest.raises(redis.ResponseError):
+                client.execute_command(*args)
+        client.execute_command("DEL", *MANY[1:])
+        for args in (["WATCH", "w"], ["SET", "w", "1"], ["MULTI"], ["FLUSHALL"]):
+            client.execute_command(*args)
+        assert client.execute_command("EXEC") is None
+    assert found == []
+
+
+def test_client_that_leaves_before_the_reply_leaves_an_event(cluster: ClusterProcesses) -> None:
+    node = cluster.followers()[0]
+    before = len(all_events_of(node))
+    with node.connect() as connection:
+        connection.sendall(b"EVAL \"for i = 1, 3 do redis.call('FLUSHDB') end\" 0\r\n")
+    until(lambda: events_of(node)[-1]["command"] == "FLUSHDB", "the event")
+    assert [line["count"] for line in all_events_of(node)[before:]] == [3]
+
+
+def test_change_of_members_has_the_index_of_its_configuration(cluster: ClusterProcesses) -> None:
+    leader = cluster.leader()
+    stub = cluster_pb2_grpc.ClusterServiceStub(grpc.insecure_channel(leader.grpc_endpoint))
+    with socket.create_server(("127.0.0.1", 0)) as silent, recorded(leader) as found:
+        stub.AddMember(cluster_pb2.AddMemberRequest(name="n9", peer_address=f"127.0.0.1:{silent.getsockname()[1]}"))
+        stub.RemoveMember(cluster_pb2.RemoveMemberRequest(name="n9"))
+    assert [line["command"] for line in found] == ["AddMember", "RemoveMember"]
+    assert 0 < found[0]["index"] < found[1]["index"]
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_unknown_outcome_leaves_an_event(tmp_path: Path, role: str) -> None:
+    options = ("--fsync", "os", "--outcome-timeout-ms", "500", *KEEPS_CLIENTS)
+    with ClusterProcesses(tmp_path, 2, *options, *DEFAULT_ELECTION_TIMEOUT) as pair:
+        node, other = (pair.leader(), pair.followers()[0])[:: 1 if role == "leader" else -1]
+        client = node.client()
+        client.set("k", "v")
+        other.pause()
+        with pytest.raises(redis.ResponseError, match="UNKNOWN"):
+            client.flushall()
+        [event] = node.wait_for_events("audit")
+        assert (event["command"], event["outcome"], event["index"]) == ("FLUSHALL", "unknown", None)
+        assert event["after_index"]
+
+
+def test_each_shard_reports_to_the_node_of_the_client(tmp_path: Path) -> None:
+    with ShardProcesses(tmp_path, 2, 2, SECRET) as shards:
+        assert {"PrepareShards", "PlanShards"} == {
+            line["command"] for each in shards.nodes() for line in events_of(each) if line["index"]
+        }
+        node = shards[1].followers()[0]
+        add_intern(node)
+        client, key = intern_at(node), shards.key_on(0)
+        with recorded(node, [each for each in shards.nodes() if each is not node]) as found:
+            client.execute_command("FLUSHALL")
+            client.execute_command("FUNCTION", "LOAD", LIBRARY)
+            client.execute_command("DEL", *[key] * MANY_KEYS)
+            client.execute_command("EVAL", "return redis.call('DEL', unpack(ARGV))", 1, key, *[key] * MANY_KEYS)
+            client.execute_command("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+        assert sorted((line["command"], line["shard"]) for line in found) == [
+            ("CONFIG SET", 1), ("DEL", 0), ("DEL", 0), ("FLUSHALL", 0), ("FLUSHALL", 1), ("FUNCTION LOAD", 0),
+            ("FUNCTION LOAD", 1),
+        ]  # fmt: skip
+        assert all(line["user"] == "intern" and line["index"] for line in found)
+
+
+@pytest.mark.parametrize("form", ["json", "text"])
+def test_flood_is_counted_and_hides_no_other_event(tmp_path: Path, form: str) -> None:
+    users = tmp_path / "users.acl"
+    users.write_text(f"user default on nopass ~* &* +@all\nuser intern on >{PASSWORD} ~* &* +@all\n")
+    with NodeProcess(tmp_path, "--fsync", "os", "--aclfile", str(users)) as node:
+        until(lambda: events_of(node), "the file")
+        assert [line["command"] for line in events_of(node)] == ["LoadUsers"]
+        port = node.addresses["resp"][1]
+        assert node.stop() == 0
+        node.add_options("--log-format", form, "--log-level", "error", "--resp-addr", f"127.0.0.1:{port}")
+        node.log_path.write_text("")
+        node.launch()
+        node.addresses["resp"] = "127.0.0.1", port
+
+        def is_serving() -> bool:
+            with suppress(redis.RedisError):
+                return bool(node.client().set("k", "v"))
+            return False
+
+        until(is_serving, "the node")
+        flood = node.client().pipeline(transaction=False)
+        for _ in range(10 * LINES_MAX):
+            flood.flushdb()
+        flood.execute()
+        client = intern_at(node)
+        client.execute_command("FLUSHDB")
+        client.execute_command("ACL", "LOAD")
+        client.execute_command("DEL", b"\nforged\x1b[2J\xff" * 1000, *MANY)
+        assert node.stop() == 0
+    lines = node.log_path.read_text().splitlines()
+    assert all(line.isprintable() and len(line) < 2000 and "audit" in line for line in lines)
+    assert sum("intern" in line for line in lines) == 3
+    if form == "json":
+        written = sum(line["user"] == "default" for line in events_of(node))
+        dropped = sum(line["count"] for line in map(json.loads, lines) if line.get("dropped") == "audit")
+        assert (written + dropped, dropped > 0) == (10 * LINES_MAX, True)
