@@ -168,8 +168,10 @@ class ClusterBackup:
         # Only now, or the console and the alarms of one shard would show a backup that cannot be restored.
         await _all(self._backup_of(shard).record() for shard in shards)
         if self._snapshots() != snapshots:
-            for snapshot in await archives.prune(self._options.keep):
+            for snapshot in (removed := await archives.prune(self._options.keep)):
                 self._report.say(f"removed the snapshot of index {snapshot.index}")
+            if removed:
+                await _all(self._backup_of(shard).record(is_due=True) for shard in shards)
         return latest_ms
 
     def _snapshots(self) -> list[object]:

@@ -92,13 +92,14 @@ class Source:
         """Replace that version of the shard's plan. With no plan, only wait until the node has every write."""
         await self._call(self._backup.AdoptPlan, backup_pb2.AdoptPlanRequest(version=version, plan=plan))
 
-    async def record(self, target: str, snapshot: Snapshot, log_index: int) -> None:
-        """Record a finished backup in the cluster."""
+    async def record(self, target: str, snapshots: list[Snapshot], log_index: int) -> None:
+        """Record in the cluster the newest of a target's snapshots, and which is the oldest."""
         request = backup_pb2.RecordBackupRequest(
             target=printable(target)[:1024],
-            snapshot_index=snapshot.index,
-            size_bytes=snapshot.size_bytes,
+            snapshot_index=snapshots[-1].index,
+            size_bytes=snapshots[-1].size_bytes,
             log_index=log_index,
+            oldest_snapshot_index=snapshots[0].index,
         )
         await self._call(self._backup.RecordBackup, request)
 

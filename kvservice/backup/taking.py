@@ -107,9 +107,9 @@ class Backup:
         self._sources.forget_failures()
         return await self._retrying(partial(self._advance_on, postpones_snapshot=postpones_snapshot))
 
-    async def record(self) -> None:
+    async def record(self, *, is_due: bool = False) -> None:
         """Record in the cluster what ``advance`` has archived, if that has a new snapshot or a record is due."""
-        if monotonic() > self._recorded_s + RECORD_SECONDS:
+        if is_due or monotonic() > self._recorded_s + RECORD_SECONDS:
             await self._retrying(self._record)
 
     async def _run_on(self, source: Source) -> None:
@@ -200,8 +200,10 @@ class Backup:
         if records:
             await self._record(source)
         self._has_backed_up, self._last_warning = True, ""
-        for snapshot in await archive.prune(self._options.keep):
+        for snapshot in (removed := await archive.prune(self._options.keep)):
             self._report.say(f"removed the snapshot of index {snapshot.index}")
+        if records and removed:
+            await self._record(source)
         for problem in archive.catalog.problems():
             self._report.warn(f"an earlier backup is damaged: {problem}")
         self._report.say(f"restorable: {archive.catalog.spans()[-1]}")
@@ -235,7 +237,7 @@ class Backup:
     async def _record(self, source: Source) -> None:
         if not self._options.is_stale:
             catalog = self._archive.catalog
-            await source.record(self._archive.store.target, catalog.snapshots[-1], catalog.archived_index)
+            await source.record(self._archive.store.target, catalog.snapshots, catalog.archived_index)
             self._recorded_s = monotonic()
 
     # -- the target ---------------------------------------------------------------------------------------------------

@@ -22,7 +22,7 @@ import google_crc32c
 from msgspec.structs import astuple
 
 from kvservice.backup.own_snapshot import OwnData
-from kvservice.commands.internal.backups import BEGIN, RECORD
+from kvservice.commands.internal.backups import BEGIN, PRUNED, RECORD
 from kvservice.commands.internal.shard_copies import ADOPT
 from kvservice.errors import Loading, RequestError
 from kvservice.grpc.backend import Backend
@@ -32,12 +32,14 @@ from kvservice.grpc.status import InvalidField
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.shard_plan import HOME, Plan
+from kvservice.state_machine.tables.backups import BackupTable
 from kvservice.state_machine.tables.shards import ShardTable
 from persistence.disk import RealDisk
 from persistence.errors import StorageError
 from persistence.snapshot import SnapshotReader, snapshot_path
 from redan.backup.v1 import backup_pb2
 from replication.core.messages import Entry
+from replication.feature_level import LEVEL_8
 
 PIECE_BYTES_MAX: Final = 1 << 20
 """Copying this much into a message blocks the event loop for less than a millisecond."""
@@ -112,6 +114,9 @@ class BackupService:
             raise InvalidField("target", f"must have 1 to {TARGET_CHARACTERS_MAX} printable characters")
         numbers = (request.snapshot_index, request.size_bytes, request.log_index)
         await self._write(context, [RECORD, request.target.encode(), *(b"%d" % number for number in numbers)])
+        machine, oldest_index = self._backend.machine, min(request.oldest_snapshot_index, request.snapshot_index)
+        if machine.level >= LEVEL_8 and machine.tables.of(BackupTable).before(request.target, oldest_index):
+            await self._write(context, [PRUNED, request.target.encode(), b"%d" % oldest_index])
         return backup_pb2.RecordBackupResponse(header=self._backend.header())
 
     async def read_snapshot(

@@ -4,6 +4,7 @@ In the log:
 
     REDAN.BACKUP.BEGIN                                       changes nothing, and answers the index of its entry
     REDAN.BACKUP <target> <snapshot index> <bytes> <index>   records a backup (state_machine/tables/backups)
+    REDAN.BACKUP.PRUNED <target> <snapshot index>            drops the records of the target's earlier snapshots
     REDAN.RESTORED                                           starts a restored cluster: drops the clients, the
                                                              backup records and the key versions of the old one
 """
@@ -22,9 +23,11 @@ from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.subscriptions import Subscriptions
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
+from replication.feature_level import LEVEL_8
 
 BEGIN: Final = b"REDAN.BACKUP.BEGIN"
 RECORD: Final = b"REDAN.BACKUP"
+PRUNED: Final = b"REDAN.BACKUP.PRUNED"
 RESTORED: Final = b"REDAN.RESTORED"
 
 command = CommandGroup()
@@ -39,6 +42,12 @@ def _begin(context: Context, _args: Args) -> Reply:
 def _record(context: Context, args: Args) -> Reply:
     snapshot_index, size_bytes, log_index = map(int, args[2:])
     context.tables.of(BackupTable).note(args[1].decode(), snapshot_index, size_bytes, log_index, context.clock.now_ms)
+    return OK
+
+
+@command.internal(PRUNED, 3, "write", level=LEVEL_8)
+def _pruned(context: Context, args: Args) -> Reply:
+    context.tables.of(BackupTable).drop_before(args[1].decode(), int(args[2]))
     return OK
 
 

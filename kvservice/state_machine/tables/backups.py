@@ -1,7 +1,7 @@
 """The cluster's most recent backups as `redan backup` reported them, for the console and the backup age alarm.
 
 Guarantees: every node has the same list. All times are log timestamps.
-Leaves to the caller: keeping secrets out of the target; checking whether a backup still exists.
+Leaves to the caller: keeping secrets out of the target; reporting which backups were removed.
 """
 
 from __future__ import annotations
@@ -41,6 +41,15 @@ class BackupTable:
         known = [backup for backup in self.backups if backup[:2] == (target, snapshot_index)]
         newest = Backup(target, snapshot_index, size_bytes, known[0].time_ms if known else now_ms, log_index, now_ms)
         self.backups = [newest, *(backup for backup in self.backups if backup not in known)][:BACKUPS_MAX]
+
+    def before(self, target: str, snapshot_index: int) -> list[Backup]:
+        """Return the backups in a target whose snapshots are older than one."""
+        return [one for one in self.backups if one.target == target and one.snapshot_index < snapshot_index]
+
+    def drop_before(self, target: str, snapshot_index: int) -> None:
+        """Forget the backups that were removed from a target."""
+        removed = self.before(target, snapshot_index)
+        self.backups = [backup for backup in self.backups if backup not in removed]
 
     def set_back(self, _by_ms: int, to_ms: int) -> None:
         """Count later reports as made at ``to_ms``."""

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from redan.kv.v1 import kv_pb2 as redan_dot_kv_dot_v1_dot_kv__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1credan/backup/v1/backup.proto\x12\x0fredan.backup.v1\x1a\x14redan/kv/v1/kv.proto\"\x14\n\x12\x42\x65ginBackupRequest\"Q\n\x13\x42\x65ginBackupResponse\x12\r\n\x05index\x18\x01 \x01(\x04\x12+\n\x06header\x18\x02 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"o\n\x0cSnapshotFile\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x10\n\x08stamp_ms\x18\x03 \x01(\x04\x12\x0c\n\x04keys\x18\x04 \x01(\x04\x12\x12\n\nsize_bytes\x18\x05 \x01(\x04\x12\x0e\n\x06sha256\x18\x06 \x01(\t\"T\n\x13ReadSnapshotRequest\x12-\n\x06resume\x18\x01 \x01(\x0b\x32\x1d.redan.backup.v1.SnapshotFile\x12\x0e\n\x06offset\x18\x02 \x01(\x04\"\xa5\x01\n\x14ReadSnapshotResponse\x12\x12\n\nkeys_saved\x18\x01 \x01(\x04\x12+\n\x04\x66ile\x18\x02 \x01(\x0b\x32\x1d.redan.backup.v1.SnapshotFile\x12\x0f\n\x07\x63ontent\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x04 \x01(\r\x12+\n\x06header\x18\x05 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"%\n\x0eReadLogRequest\x12\x13\n\x0b\x66irst_index\x18\x01 \x01(\x04\"{\n\x08LogEntry\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x10\n\x08stamp_ms\x18\x03 \x01(\x04\x12\x0c\n\x04kind\x18\x04 \x01(\r\x12\x0f\n\x07payload\x18\x05 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x06 \x01(\r\x12\x11\n\tcontinues\x18\x07 \x01(\x08\"j\n\x0fReadLogResponse\x12*\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x19.redan.backup.v1.LogEntry\x12+\n\x06header\x18\x02 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"d\n\x13RecordBackupRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x16\n\x0esnapshot_index\x18\x02 \x01(\x04\x12\x12\n\nsize_bytes\x18\x03 \x01(\x04\x12\x11\n\tlog_index\x18\x04 \x01(\x04\"C\n\x14RecordBackupResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"\'\n\x11ReadShardsRequest\x12\x12\n\nwith_slots\x18\x01 \x01(\x08\"8\n\nShardNodes\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x16\n\x0egrpc_addresses\x18\x02 \x03(\t\"Y\n\tSlotRange\x12\r\n\x05\x66irst\x18\x01 \x01(\r\x12\x0c\n\x04last\x18\x02 \x01(\r\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\r\n\x05owned\x18\x04 \x01(\x08\x12\x11\n\tin_outbox\x18\x05 \x01(\x08\"\xb6\x01\n\x12ReadShardsResponse\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0c\n\x04plan\x18\x02 \x01(\x0c\x12+\n\x06shards\x18\x03 \x03(\x0b\x32\x1b.redan.backup.v1.ShardNodes\x12)\n\x05slots\x18\x04 \x03(\x0b\x32\x1a.redan.backup.v1.SlotRange\x12+\n\x06header\x18\x05 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"1\n\x10\x41\x64optPlanRequest\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x0c\n\x04plan\x18\x02 \x01(\x0c\"@\n\x11\x41\x64optPlanResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader2\xa0\x04\n\rBackupService\x12X\n\x0b\x42\x65ginBackup\x12#.redan.backup.v1.BeginBackupRequest\x1a$.redan.backup.v1.BeginBackupResponse\x12]\n\x0cReadSnapshot\x12$.redan.backup.v1.ReadSnapshotRequest\x1a%.redan.backup.v1.ReadSnapshotResponse0\x01\x12N\n\x07ReadLog\x12\x1f.redan.backup.v1.ReadLogRequest\x1a .redan.backup.v1.ReadLogResponse0\x01\x12[\n\x0cRecordBackup\x12$.redan.backup.v1.RecordBackupRequest\x1a%.redan.backup.v1.RecordBackupResponse\x12U\n\nReadShards\x12\".redan.backup.v1.ReadShardsRequest\x1a#.redan.backup.v1.ReadShardsResponse\x12R\n\tAdoptPlan\x12!.redan.backup.v1.AdoptPlanRequest\x1a\".redan.backup.v1.AdoptPlanResponseB\xb0\x01\n\x12io.redan.backup.v1B\x0b\x42\x61\x63kupProtoP\x01Z8github.com/redan-kv/redan/proto/redan/backup/v1;backupv1\xaa\x02\x0fRedan.Backup.V1\xca\x02\x0fRedan\\Backup\\V1\xe2\x02\x18Redan\\Backup\\V1\\Metadata\xea\x02\x11Redan::Backup::V1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1credan/backup/v1/backup.proto\x12\x0fredan.backup.v1\x1a\x14redan/kv/v1/kv.proto\"\x14\n\x12\x42\x65ginBackupRequest\"Q\n\x13\x42\x65ginBackupResponse\x12\r\n\x05index\x18\x01 \x01(\x04\x12+\n\x06header\x18\x02 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"o\n\x0cSnapshotFile\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x10\n\x08stamp_ms\x18\x03 \x01(\x04\x12\x0c\n\x04keys\x18\x04 \x01(\x04\x12\x12\n\nsize_bytes\x18\x05 \x01(\x04\x12\x0e\n\x06sha256\x18\x06 \x01(\t\"T\n\x13ReadSnapshotRequest\x12-\n\x06resume\x18\x01 \x01(\x0b\x32\x1d.redan.backup.v1.SnapshotFile\x12\x0e\n\x06offset\x18\x02 \x01(\x04\"\xa5\x01\n\x14ReadSnapshotResponse\x12\x12\n\nkeys_saved\x18\x01 \x01(\x04\x12+\n\x04\x66ile\x18\x02 \x01(\x0b\x32\x1d.redan.backup.v1.SnapshotFile\x12\x0f\n\x07\x63ontent\x18\x03 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x04 \x01(\r\x12+\n\x06header\x18\x05 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"%\n\x0eReadLogRequest\x12\x13\n\x0b\x66irst_index\x18\x01 \x01(\x04\"{\n\x08LogEntry\x12\r\n\x05index\x18\x01 \x01(\x04\x12\x0c\n\x04term\x18\x02 \x01(\x04\x12\x10\n\x08stamp_ms\x18\x03 \x01(\x04\x12\x0c\n\x04kind\x18\x04 \x01(\r\x12\x0f\n\x07payload\x18\x05 \x01(\x0c\x12\x0e\n\x06\x63rc32c\x18\x06 \x01(\r\x12\x11\n\tcontinues\x18\x07 \x01(\x08\"j\n\x0fReadLogResponse\x12*\n\x07\x65ntries\x18\x01 \x03(\x0b\x32\x19.redan.backup.v1.LogEntry\x12+\n\x06header\x18\x02 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"\x83\x01\n\x13RecordBackupRequest\x12\x0e\n\x06target\x18\x01 \x01(\t\x12\x16\n\x0esnapshot_index\x18\x02 \x01(\x04\x12\x12\n\nsize_bytes\x18\x03 \x01(\x04\x12\x11\n\tlog_index\x18\x04 \x01(\x04\x12\x1d\n\x15oldest_snapshot_index\x18\x05 \x01(\x04\"C\n\x14RecordBackupResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"\'\n\x11ReadShardsRequest\x12\x12\n\nwith_slots\x18\x01 \x01(\x08\"8\n\nShardNodes\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\x16\n\x0egrpc_addresses\x18\x02 \x03(\t\"Y\n\tSlotRange\x12\r\n\x05\x66irst\x18\x01 \x01(\r\x12\x0c\n\x04last\x18\x02 \x01(\r\x12\r\n\x05\x65poch\x18\x03 \x01(\x04\x12\r\n\x05owned\x18\x04 \x01(\x08\x12\x11\n\tin_outbox\x18\x05 \x01(\x08\"\xb6\x01\n\x12ReadShardsResponse\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0c\n\x04plan\x18\x02 \x01(\x0c\x12+\n\x06shards\x18\x03 \x03(\x0b\x32\x1b.redan.backup.v1.ShardNodes\x12)\n\x05slots\x18\x04 \x03(\x0b\x32\x1a.redan.backup.v1.SlotRange\x12+\n\x06header\x18\x05 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader\"1\n\x10\x41\x64optPlanRequest\x12\x0f\n\x07version\x18\x01 \x01(\x04\x12\x0c\n\x04plan\x18\x02 \x01(\x0c\"@\n\x11\x41\x64optPlanResponse\x12+\n\x06header\x18\x01 \x01(\x0b\x32\x1b.redan.kv.v1.ResponseHeader2\xa0\x04\n\rBackupService\x12X\n\x0b\x42\x65ginBackup\x12#.redan.backup.v1.BeginBackupRequest\x1a$.redan.backup.v1.BeginBackupResponse\x12]\n\x0cReadSnapshot\x12$.redan.backup.v1.ReadSnapshotRequest\x1a%.redan.backup.v1.ReadSnapshotResponse0\x01\x12N\n\x07ReadLog\x12\x1f.redan.backup.v1.ReadLogRequest\x1a .redan.backup.v1.ReadLogResponse0\x01\x12[\n\x0cRecordBackup\x12$.redan.backup.v1.RecordBackupRequest\x1a%.redan.backup.v1.RecordBackupResponse\x12U\n\nReadShards\x12\".redan.backup.v1.ReadShardsRequest\x1a#.redan.backup.v1.ReadShardsResponse\x12R\n\tAdoptPlan\x12!.redan.backup.v1.AdoptPlanRequest\x1a\".redan.backup.v1.AdoptPlanResponseB\xb0\x01\n\x12io.redan.backup.v1B\x0b\x42\x61\x63kupProtoP\x01Z8github.com/redan-kv/redan/proto/redan/backup/v1;backupv1\xaa\x02\x0fRedan.Backup.V1\xca\x02\x0fRedan\\Backup\\V1\xe2\x02\x18Redan\\Backup\\V1\\Metadata\xea\x02\x11Redan::Backup::V1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -49,22 +49,22 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LOGENTRY']._serialized_end=705
   _globals['_READLOGRESPONSE']._serialized_start=707
   _globals['_READLOGRESPONSE']._serialized_end=813
-  _globals['_RECORDBACKUPREQUEST']._serialized_start=815
-  _globals['_RECORDBACKUPREQUEST']._serialized_end=915
-  _globals['_RECORDBACKUPRESPONSE']._serialized_start=917
-  _globals['_RECORDBACKUPRESPONSE']._serialized_end=984
-  _globals['_READSHARDSREQUEST']._serialized_start=986
-  _globals['_READSHARDSREQUEST']._serialized_end=1025
-  _globals['_SHARDNODES']._serialized_start=1027
-  _globals['_SHARDNODES']._serialized_end=1083
-  _globals['_SLOTRANGE']._serialized_start=1085
-  _globals['_SLOTRANGE']._serialized_end=1174
-  _globals['_READSHARDSRESPONSE']._serialized_start=1177
-  _globals['_READSHARDSRESPONSE']._serialized_end=1359
-  _globals['_ADOPTPLANREQUEST']._serialized_start=1361
-  _globals['_ADOPTPLANREQUEST']._serialized_end=1410
-  _globals['_ADOPTPLANRESPONSE']._serialized_start=1412
-  _globals['_ADOPTPLANRESPONSE']._serialized_end=1476
-  _globals['_BACKUPSERVICE']._serialized_start=1479
-  _globals['_BACKUPSERVICE']._serialized_end=2023
+  _globals['_RECORDBACKUPREQUEST']._serialized_start=816
+  _globals['_RECORDBACKUPREQUEST']._serialized_end=947
+  _globals['_RECORDBACKUPRESPONSE']._serialized_start=949
+  _globals['_RECORDBACKUPRESPONSE']._serialized_end=1016
+  _globals['_READSHARDSREQUEST']._serialized_start=1018
+  _globals['_READSHARDSREQUEST']._serialized_end=1057
+  _globals['_SHARDNODES']._serialized_start=1059
+  _globals['_SHARDNODES']._serialized_end=1115
+  _globals['_SLOTRANGE']._serialized_start=1117
+  _globals['_SLOTRANGE']._serialized_end=1206
+  _globals['_READSHARDSRESPONSE']._serialized_start=1209
+  _globals['_READSHARDSRESPONSE']._serialized_end=1391
+  _globals['_ADOPTPLANREQUEST']._serialized_start=1393
+  _globals['_ADOPTPLANREQUEST']._serialized_end=1442
+  _globals['_ADOPTPLANRESPONSE']._serialized_start=1444
+  _globals['_ADOPTPLANRESPONSE']._serialized_end=1508
+  _globals['_BACKUPSERVICE']._serialized_start=1511
+  _globals['_BACKUPSERVICE']._serialized_end=2055
 # @@protoc_insertion_point(module_scope)

@@ -91,16 +91,18 @@ class ReadLogResponse(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[LogEntry, _Mapping]]] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class RecordBackupRequest(_message.Message):
-    __slots__ = ("target", "snapshot_index", "size_bytes", "log_index")
+    __slots__ = ("target", "snapshot_index", "size_bytes", "log_index", "oldest_snapshot_index")
     TARGET_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_INDEX_FIELD_NUMBER: _ClassVar[int]
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     LOG_INDEX_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_SNAPSHOT_INDEX_FIELD_NUMBER: _ClassVar[int]
     target: str
     snapshot_index: int
     size_bytes: int
     log_index: int
-    def __init__(self, target: _Optional[str] = ..., snapshot_index: _Optional[int] = ..., size_bytes: _Optional[int] = ..., log_index: _Optional[int] = ...) -> None: ...
+    oldest_snapshot_index: int
+    def __init__(self, target: _Optional[str] = ..., snapshot_index: _Optional[int] = ..., size_bytes: _Optional[int] = ..., log_index: _Optional[int] = ..., oldest_snapshot_index: _Optional[int] = ...) -> None: ...
 
 class RecordBackupResponse(_message.Message):
     __slots__ = ("header",)
