@@ -132,7 +132,8 @@ def parse_tags(scanner: Scanner, columns: list[Column]) -> Filter:
         tags.append(_tag(scanner))
         delimiter = scanner.peek()
         if delimiter not in (b"|", b"}"):
-            raise scanner.syntax_error("in a tag, escape punctuation with a backslash")
+            advice = "in a tag, escape punctuation with a backslash" if delimiter else "the closing } is missing"
+            raise scanner.syntax_error(advice)
         scanner.skip()
     parts = []
     for column in columns:
