@@ -49,7 +49,7 @@ from kvservice.health.survey import Survey
 from kvservice.health.traffic import NO_TRAFFIC, growth
 from kvservice.node.cluster_shape import endpoint_of
 from kvservice.node.health import NodeHealth
-from kvservice.node.shard_summary import summary_of
+from kvservice.node.shard_summary import for_console, summary_of
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
@@ -150,7 +150,7 @@ class Vitals:
             keys=sum(database.key_count for database in self._node.machine.databases),
             alarms=alarms,
             events=list(self._events.newest),
-            shards=facts.shards or UNSET,
+            shards=for_console(facts.shards, self._node.shard_map, is_tls=is_tls) if facts.shards else UNSET,
         )
 
     def reasons_not_ready(self, of_raft: list[str]) -> list[str]:
@@ -225,6 +225,7 @@ class Vitals:
     def assess(self, is_tls: bool = False) -> tuple[Facts, list[Alarm]]:
         """Update the samples, alarms and events, and return the current facts and alarms."""
         own, now_s = self._reporter.report(), time()
+        self._node.shard_map.console_urls = own.console_url(is_tls=False), own.console_url(is_tls=True)
         self._samples.advance(now_s, own.memory_bytes)
         if own.traffic != self._counted:
             self._samples.add(now_s, growth(self._counted, own.traffic))

@@ -24,7 +24,7 @@ from kvservice.node.commands.memory import key_bytes
 from kvservice.node.components import MachinePort
 
 SHOWN: Final = 20
-"""How many keys are reported, and how many prefixes per database."""
+"""How many keys and how many prefixes are reported for each database."""
 PREFIXES_COUNTED: Final = 2000
 PREFIX: Final = re.compile(rb".[^:/]{0,62}[:/]", re.DOTALL)
 SLICE_KEYS: Final = 500
@@ -46,8 +46,8 @@ class KeyWalk:
         self._machine = machine
         self._began_s = time()
         self._examined = 0
-        self._largest: list[tuple[int, int, bytes]] = []
-        """A heap of (size, database, key)."""
+        self._largest: dict[int, list[tuple[int, bytes]]] = {}
+        """For each database, a heap of (size, key)."""
         self._prefixes: dict[int, Counter[bytes]] = {}
         self._batches = ((db, batch) for db in machine.databases if db.key_count for batch in _batches(db))
 
@@ -63,7 +63,7 @@ class KeyWalk:
         self.worked_seconds += perf_counter() - began_s
 
     def _examine(self, database: Database, keys: list[bytes]) -> None:
-        table, largest = database.table, self._largest
+        table, largest = database.table, self._largest.setdefault(database.index, [])
         prefixes = self._prefixes.get(database.index) or Counter()
         for key in keys:
             if (cost := table.cost_at(key)) < 0:
@@ -71,9 +71,9 @@ class KeyWalk:
             self._examined += 1
             size = len(key) + cost
             if len(largest) < SHOWN:
-                heappush(largest, (size, database.index, key))
+                heappush(largest, (size, key))
             elif size > largest[0][0]:
-                heapreplace(largest, (size, database.index, key))
+                heapreplace(largest, (size, key))
             if prefix := PREFIX.match(key):
                 prefixes[prefix[0]] += 1
         if len(prefixes) > PREFIXES_COUNTED:
@@ -83,7 +83,7 @@ class KeyWalk:
     def result(self, now_ms: int = 0) -> KeySurvey:
         """Return the results. The keys are looked up again, so a deleted key is not shown."""
         big, now_ms = [], max(now_ms, self._machine.context.clock.stamp_ms)
-        for _, db, key in self._largest:
+        for db, key in [(db, key) for db, largest in self._largest.items() for _, key in largest]:
             database = self._machine.databases[db]
             if (size := key_bytes(database, key)) is not None:
                 deadline_ms = database.stored_expiry(key)

@@ -61,6 +61,8 @@ class Report(msgspec.Struct, frozen=True):
     config_epoch: int = 0
     sightings: dict[str, Sighting] = {}
     """By member."""
+    console_urls: tuple[str | None, str | None] = (None, None)
+    """The node's console, for callers without TLS and with it."""
 
 
 class ShardMap:
@@ -86,6 +88,7 @@ class ShardMap:
         self.waiting = ""
         """The ``waiting`` of this shard's report."""
         self.outbox_seconds = 0.0
+        self.console_urls: tuple[str | None, str | None] = (None, None)
         self.probe: Callable[[Collection[int]], None] = unconnected()
         """Opens links to some shards for a while, even if they are retired (shards/links)."""
         self._claims: dict[int, list[Claim]] = {}

@@ -8,9 +8,10 @@ from __future__ import annotations
 from operator import ne
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from kvservice.node.shard_map import Report, ShardMap
-from kvservice.state_machine.shard_plan import Shard
+from kvservice.state_machine.shard_plan import Shard, runs_of
 
 
 class ShardSummary(Struct, frozen=True):
@@ -33,6 +34,10 @@ class ShardSummary(Struct, frozen=True):
     outbox_slots: int = 0
     """The slots that it has given away and that their target has not confirmed yet."""
     outbox_seconds: float = 0.0
+    slot_ranges: list[tuple[int, int]] = []
+    """The first and the last slot of each range that it owns."""
+    console_url: str | None = None
+    """The console of one of its nodes."""
 
 
 class ShardsSummary(Struct, frozen=True):
@@ -53,6 +58,20 @@ def summary_of(shard_map: ShardMap) -> ShardsSummary | None:
     to_move = 0 if plan.is_done else sum(map(ne, shard_map.owners, plan.goal))
     shards = [_of_shard(shard_map, shard, plan.goal.count(shard.number)) for shard in plan.shards]
     return ShardsSummary(shard_map.number, plan.is_done, to_move, shards)
+
+
+def for_console(summary: ShardsSummary, shard_map: ShardMap, *, is_tls: bool) -> ShardsSummary:
+    """Add the slot ranges and the consoles, which INFO and the alarms do not need."""
+    ranges: dict[int, list[tuple[int, int]]] = {}
+    for first, last, owner in runs_of(shard_map.owners):
+        ranges.setdefault(owner, []).append((first, last))
+
+    def detailed(shard: ShardSummary) -> ShardSummary:
+        report = shard_map.report_of(shard.number)
+        console_url = report.console_urls[is_tls] if report else None
+        return replace(shard, slot_ranges=ranges.get(shard.number, []), console_url=console_url)
+
+    return replace(summary, shards=[*map(detailed, summary.shards)])
 
 
 def _of_shard(shard_map: ShardMap, shard: Shard, goal_slots: int) -> ShardSummary:

@@ -196,6 +196,7 @@ class ThisNode:
         return Report(
             table.number,
             self.group.cluster_id,
+            console_urls=self.shard_map.console_urls,
             plan_version=0 if plan is None else plan.version,
             goal_version=0 if plan is None else plan.goal_version,
             is_at_goal=table.is_at_goal,

@@ -11,6 +11,8 @@ In the log::
 As reads::
 
     REDAN.LOCK.GET <name>                     answers the lease that holds it, the token, and how many leases wait
+    REDAN.LOCK.WAITERS <name> <count>         answers the first leases that wait for it
+    REDAN.LOCK.HOLDERS <lease> <count>        answers the leases after the given one that hold a lock, expired or not
 
 Guarantees: a repeated request with the same lease gets the same token. A lock whose lease has expired is free.
 Leaves to the caller: a unique name for each call (dispatch/clients/lock_calls).
@@ -18,6 +20,7 @@ Leaves to the caller: a unique name for each call (dispatch/clients/lock_calls).
 
 from __future__ import annotations
 
+from heapq import nsmallest
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
@@ -28,11 +31,14 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import at_home
 from kvservice.state_machine.tables.blocked_clients import WAITS
 from kvservice.state_machine.tables.leases import LeaseTable
+from replication.feature_level import LEVEL_8
 
 LOCK: Final = b"REDAN.LOCK"
 LEAVE: Final = b"REDAN.LOCK.LEAVE"
 UNLOCK: Final = b"REDAN.UNLOCK"
 GET: Final = b"REDAN.LOCK.GET"
+WAITERS: Final = b"REDAN.LOCK.WAITERS"
+HOLDERS: Final = b"REDAN.LOCK.HOLDERS"
 
 command = CommandGroup()
 
@@ -70,3 +76,16 @@ def get(context: Context, args: Args) -> Reply:
     table = context.tables.of(LeaseTable)
     held, waiting = table.holder(args[1], context.clock.has_reached), table.locks.count_waiting(args[1])
     return [0, 0, waiting] if held is None else [held.lease, held.token, waiting]
+
+
+@command.internal(WAITERS, 3, "readonly", level=LEVEL_8, checked_as=CheckedAs("get"), slot_keys=at_home)
+def waiters(context: Context, args: Args) -> Reply:
+    """Return the leases that are next in a lock's queue."""
+    return [*context.tables.of(LeaseTable).locks.waiters(args[1])[: int(args[2])]]
+
+
+@command.internal(HOLDERS, 3, "readonly", level=LEVEL_8, checked_as=CheckedAs("get"), slot_keys=at_home)
+def holders(context: Context, args: Args) -> Reply:
+    """Return a page of the leases that hold locks, in the order in which they were created."""
+    after, leases = int(args[1]), context.tables.of(LeaseTable).locks.holders()
+    return [*nsmallest(int(args[2]), (lease for lease in leases if lease > after))]

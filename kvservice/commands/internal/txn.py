@@ -65,7 +65,7 @@ def digest_of(value: bytes | float) -> str:
 
 
 def has_digest(read: Args, digest: str | None) -> Comparison:
-    """Return a comparison: GET, HGET, LINDEX or ZSCORE finds a value with this digest, or no value for None."""
+    """Return a comparison: a read such as GET or HGET finds a value with this digest, or no value for None."""
     name, key, *argument = read
     return Comparison(DIGEST, key, b" ".join([(digest or "").encode(), name, *argument]))
 

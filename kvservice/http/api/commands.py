@@ -44,6 +44,7 @@ class Condition(Strict):
     """A condition on a key: exactly one of exists, value, version and digest.
 
     With field, index or member, the digest is of one entry of a hash, list or sorted set. A null digest means absent.
+    With document, it is of a JSON document.
     """
 
     key: Bytes
@@ -54,6 +55,7 @@ class Condition(Strict):
     field: Bytes | UnsetType = UNSET
     index: int | UnsetType = UNSET
     member: Bytes | UnsetType = UNSET
+    document: bool = False
 
 
 class TransactionRequest(Strict):
@@ -148,8 +150,9 @@ def _comparison(call: Call, condition: Condition, field: str) -> Comparison:
         raise InvalidField(field, "needs exactly one of exists, value, version and digest")
     entries = ((b"HGET", condition.field), (b"LINDEX", condition.index), (b"ZSCORE", condition.member))
     reads = [[name, key, from_json(entry)] for name, entry in entries if entry is not UNSET]
+    reads += [[b"JSON.GET", key]] if condition.document else []
     if len(reads) > 1 or (reads and condition.digest is UNSET):
-        raise InvalidField(field, "may have at most one of field, index and member, and only with digest")
+        raise InvalidField(field, "may have at most one of field, index, member and document, and only with digest")
     if condition.digest is not UNSET:
         return has_digest(reads[0] if reads else [b"GET", key], condition.digest)
     if condition.version is not UNSET:

@@ -1,6 +1,7 @@
 """The paginated list of leases, with their locks and keys.
 
-It runs the commands of gRPC's LeaseList, LeaseGet and LockGet, so it works at the same feature levels and on any shard.
+It runs the commands of gRPC's LeaseList, LeaseGet and LockGet, so it works on any shard. Below feature level 8, the
+waiters of a lock are only counted, and the holders of locks are found by going through all leases.
 
 Guarantees: a user learns what those calls would reveal, and no more. In particular, the keys and locks of a lease are
     listed only if the user may GET all of its keys. A lease that lives from the first page to the last is on one page.
@@ -18,9 +19,10 @@ from kvservice.errors import LeaseNotFound
 from kvservice.grpc.commands import list_of
 from kvservice.grpc.lease_access import commands_for
 from kvservice.http.api.call import Call
-from kvservice.http.api.values import Bytes, Limit, Strict, query_bytes, to_json
+from kvservice.http.api.values import Bytes, Limit, Strict, from_json, query_bytes, to_json
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_size import size_of
+from replication.feature_level import LEVEL_8
 
 NAMES_MAX: Final = 20
 """The keys, and the locks, that are listed for one lease. It may have 10,000 of each."""
@@ -36,6 +38,8 @@ class LeasesQuery(Strict):
     """Which leases to list."""
 
     lock: Annotated[str, Meta(description="Only this lock, and the lease that holds it.")] = ""
+    id: Annotated[int, Meta(ge=0, le=2**53, description="Only this lease.")] = 0
+    with_locks: Annotated[bool, Meta(description="Only leases that hold a lock.")] = False
     cursor: Annotated[
         str, Meta(pattern="^[0-9]{1,18}$", description="The previous page's cursor; 0 for the first page.")
     ] = "0"
@@ -48,6 +52,7 @@ class HeldLock(Struct):
     name: Bytes
     token: int
     waiting: int
+    waiters: Annotated[list[int], Meta(description="The first 20 of those leases, in order.")] | UnsetType = UNSET
 
 
 class AttachedKey(Struct):
@@ -84,10 +89,14 @@ async def list_leases(call: Call, query: LeasesQuery) -> LeasePage:
     call.session.skips_slow_log = True  # as for the scans of http/api/listing
     if query.lock:
         return LeasePage(await _holder_of(call, query_bytes(query.lock)), None)
-    numbers = list_of(await call.run(leases.LIST, query.cursor.encode(), b"%d" % (query.limit + 1)))
+    listing = locks.HOLDERS if query.with_locks and call.machine.level >= LEVEL_8 else leases.LIST
+    page = (query.cursor.encode(), b"%d" % (query.limit + 1))
+    numbers = [query.id] if query.id else list_of(await call.run(listing, *page))
     states = await _read(call, numbers[: query.limit])
-    found = [_lease_of(call, number, state) for number, state in states.items() if state]
+    wanted = {number: state for number, state in states.items() if state and (state[-1] or not query.with_locks)}
+    found = [_lease_of(call, number, state) for number, state in wanted.items()]
     await _add_locks(call, [(lease, name) for lease, names in found for name in names])
+    await _add_waiters(call, [lock for lease, _ in found for lock in lease.locks or ()])
     cursor = str([*states][-1]) if len(states) < len(numbers) else None
     return LeasePage([lease for lease, _ in found], cursor)
 
@@ -101,6 +110,7 @@ async def _holder_of(call: Call, name: bytes) -> list[Lease]:
     lease, _ = _lease_of(call, number, state)
     # LockGet reveals this much to every user who knows the name.
     lease.locks = [HeldLock(to_json(name), token, waiting)]
+    await _add_waiters(call, lease.locks)
     return [lease]
 
 
@@ -137,3 +147,12 @@ async def _add_locks(call: Call, held: list[tuple[Lease, bytes]]) -> None:
         holder, token, waiting = list_of(reply)
         if holder == lease.id and lease.locks is not UNSET:
             lease.locks.append(HeldLock(to_json(name), token, waiting))
+
+
+async def _add_waiters(call: Call, held: list[HeldLock]) -> None:
+    """Name the leases that wait, unless the feature level of this shard or of shard 0 is too low."""
+    wanted = [lock for lock in held if lock.waiting and call.machine.level >= LEVEL_8]
+    commands = [[locks.WAITERS, from_json(lock.name), b"%d" % NAMES_MAX] for lock in wanted]
+    for lock, reply in zip(wanted, await call.session.run(commands) if wanted else [], strict=True):
+        if not isinstance(reply, ErrorReply):
+            lock.waiters = list_of(reply)

@@ -26,7 +26,7 @@ from kvservice.protocol.reply import Status
 SLICE_KEYS: Final = 1000
 """SCAN takes a few milliseconds for this many keys."""
 EXAMINED_MAX: Final = 20 * SLICE_KEYS
-PREFIXES_MAX: Final = 100
+PREFIXES: Final = 100
 """Each key may have a prefix of its own, and only the common ones help to narrow a search."""
 NO_TYPE: Final = "none"
 """What TYPE answers for a key that does not exist."""
@@ -57,6 +57,12 @@ class KeysQuery(SearchQuery):
     """Which keys to list."""
 
     limit: Limit = 50
+
+
+class CountQuery(SearchQuery):
+    """Which keys to count."""
+
+    prefix_limit: Annotated[int, Meta(ge=1, le=EXAMINED_MAX, description="The most prefixes on a page.")] = PREFIXES
 
 
 class KeySummary(Struct):
@@ -124,7 +130,7 @@ async def list_keys(call: Call, query: KeysQuery) -> KeyPage:
     return KeyPage(summaries, examined, None if cursor == b"0" else cursor.decode(), total)
 
 
-async def count_keys(call: Call, query: SearchQuery) -> CountPage:
+async def count_keys(call: Call, query: CountQuery) -> CountPage:
     """Count the keys that match, and group them by prefix.
 
     One request examines up to 20,000 keys. Continue until the cursor is null.
@@ -140,8 +146,8 @@ async def count_keys(call: Call, query: SearchQuery) -> CountPage:
         prefixes.update(key[: part.end()] for key in found if (part := PREFIX.match(key, len(query.prefix))))
         if cursor == b"0":
             break
-    common = [PrefixCount(to_json(prefix), number) for prefix, number in prefixes.most_common(PREFIXES_MAX)]
-    return CountPage(count, common, len(prefixes) > PREFIXES_MAX, examined, None if cursor == b"0" else cursor.decode())
+    common = [PrefixCount(to_json(prefix), number) for prefix, number in prefixes.most_common(query.prefix_limit)]
+    return CountPage(count, common, len(prefixes) > len(common), examined, None if cursor == b"0" else cursor.decode())
 
 
 async def _scan(call: Call, query: SearchQuery, cursor: bytes, count: int) -> tuple[bytes, list[bytes], list[bytes]]:

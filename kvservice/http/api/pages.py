@@ -16,7 +16,7 @@ from kvservice.http.api.openapi import document
 from kvservice.http.api.request import Request
 
 FOLDER: Final = Path(__file__).with_name("static")
-PAGES: Final = {"/": "index.html", "/docs": "docs.html"}
+PAGES: Final = {"/": "index.html", "/docs": "index.html"}
 ASSET: Final = re.compile(r"/static/([a-z-]{1,40}\.(?:css|js|svg))")
 MEDIA_TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 INDEX: Final = """\

@@ -7,9 +7,9 @@ Leaves to the caller: gathering the data (kvservice/health).
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
-from msgspec import Struct
+from msgspec import UNSET, Meta, Struct, UnsetType
 
 from kvservice.health.answers import Activity, ClusterState, History, MemberState, SnapshotList
 from kvservice.http.api.call import Call
@@ -39,6 +39,7 @@ class Identity(Struct):
 
     user: Bytes
     databases: int
+    shard: Annotated[int, Meta(description="This node's shard, if the cluster has shards.")] | UnsetType = UNSET
 
 
 class SurveyQuery(Strict):
@@ -109,7 +110,9 @@ async def get_figures(call: Call) -> Figures:
 
 async def get_identity(call: Call) -> Identity:
     """Check the credentials, and return the user name."""
-    return Identity(to_json(call.session.user), call.config.databases)
+    shard_map = call.this_node.shard_map
+    shard = UNSET if shard_map.plan is None else shard_map.number
+    return Identity(to_json(call.session.user), call.config.databases, shard)
 
 
 async def get_activity(call: Call) -> Activity:

@@ -103,6 +103,10 @@ class Locks:
         """Return the locks that a lease holds."""
         return [*self._names.get(lease, ())]
 
+    def holders(self) -> Iterable[int]:
+        """Return the leases that hold a lock, in no particular order."""
+        return self._names.keys()
+
     def are_used_by(self, lease: int) -> bool:
         """Return whether a lease holds a lock or waits for one."""
         return bool(self._names.get(lease) or self._calls.get(lease))
@@ -160,9 +164,13 @@ class Locks:
         queue = self._queues.get(name)
         return None if queue is None else next(iter(queue.values())).lease
 
+    def waiters(self, name: bytes) -> list[int]:
+        """Return the leases that wait for a lock, in the order of their turns."""
+        return [*dict.fromkeys(wait.lease for wait in self._queues.get(name, {}).values())]
+
     def count_waiting(self, name: bytes) -> int:
         """Return how many leases wait for a lock."""
-        return len({wait.lease for wait in self._queues.get(name, {}).values()})
+        return len(self.waiters(name))
 
     def leave(self, call: bytes, reply: Reply) -> None:
         """End a call's wait with a reply, if it is waiting."""

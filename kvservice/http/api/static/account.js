@@ -47,7 +47,7 @@ export function refusal(error) {
   return h(
     "div.refusal",
     { role: "status" },
-    h("p", null, text),
+    h("p", { class: !error.needsUser && "failed" }, text),
     error.needsUser && h("p.row", null, button("Sign in", signIn)),
   );
 }

@@ -6,6 +6,7 @@ import { printable } from "./bytes.js";
 import { block, draw, mono, shortened, soft, table } from "./dom.js";
 import { ago, count, duration, milliseconds, size } from "./format.js";
 import { keyLink } from "./keys.js";
+import { ofShard, ownShard } from "./shards.js";
 
 const SLOW_COLUMNS = [
   ["Command", (row) => mono(printable(row.command)), "wide"],
@@ -32,12 +33,13 @@ export const notAsked = (nodes) => nodes.length > 0 && soft(`Not included: ${nod
 
 // The two requests need different permissions, so either one may be refused.
 export async function showActivity({ db }) {
-  const [activity, survey] = await Promise.allSettled([get("activity"), get("survey", { db })]);
+  const [activity, survey, shard] = await Promise.allSettled([get("activity"), get("survey", { db }), ownShard()]);
   if (activity.reason && survey.reason) {
     draw("activity-tables", refusal(activity.reason));
     return !activity.reason.needsUser;
   }
-  const part = (title, { value, reason }, view) => block(title, reason ? refusal(reason) : view(value, db));
+  const part = (title, { value, reason }, view) =>
+    block(ofShard(title, shard.value), reason ? refusal(reason) : view(value, db));
   draw(
     "activity-tables",
     part("Slow commands", activity, slowCommands),
@@ -48,7 +50,10 @@ export async function showActivity({ db }) {
 }
 
 function slowCommands({ slow, not_asked: missing }) {
-  return [notAsked(missing), rowsOrNone("Other clients waited while these ran. Newest first.", SLOW_COLUMNS, slow)];
+  return [
+    notAsked(missing),
+    rowsOrNone("Other clients waited while these ran. The most recent, newest first.", SLOW_COLUMNS, slow),
+  ];
 }
 
 function largestKeys({ big, time, complete }, db) {

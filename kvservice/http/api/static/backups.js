@@ -6,7 +6,9 @@ import { call, get, url } from "./api.js";
 import { copyable, notice, outcomeOf } from "./dialogs.js";
 import { block, button, draw, h, mono, soft, table } from "./dom.js";
 import { ago, count, duration, size } from "./format.js";
+import { ofShard, ownShard } from "./shards.js";
 
+const REPORTED = "This is what the last backup to each target reported. To see all that a target holds now:";
 const BACKUP_COLUMNS = [
   ["Target", (row) => mono(row.to), "wide"],
   ["Created", (row) => ago(row.time)],
@@ -26,18 +28,28 @@ export async function showBackups() {
   try {
     const { backups } = await get("backups");
     const { snapshots, not_asked: missing } = await get("snapshots");
+    const shard = await ownShard();
     const advice = [
       h("p", null, "None yet. If all disks fail, the data is lost. Back up to a directory or to S3:"),
       copyable("redan backup s3://BUCKET/PREFIX"),
     ];
     draw(
       "backups-tables",
-      block("Backups", backups.length ? table(BACKUP_COLUMNS, backups) : advice),
       block(
-        "Snapshots on each node",
+        ofShard("Recent backups", shard),
+        backups.length
+          ? [
+              table(BACKUP_COLUMNS, backups),
+              soft([shard !== undefined && "Sizes and indexes are those of this shard's part. ", REPORTED]),
+              copyable("redan backups list TARGET"),
+            ]
+          : advice,
+      ),
+      block(
+        ofShard("Snapshots on each node", shard),
         soft("Snapshots speed up restarts. They are not backups, because they are on the nodes' own disks."),
         h("div", null, notAsked(missing), snapshots.length > 0 && table(SNAPSHOT_COLUMNS, snapshots)),
-        h("p.row", null, button("Take a snapshot", takeSnapshot)),
+        h("p.row", null, button("Take a snapshot", takeSnapshot, { "data-writes": true })),
       ),
     );
     return true;

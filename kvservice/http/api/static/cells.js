@@ -2,7 +2,8 @@
 
 import { isText, printable } from "./bytes.js";
 import { h, mono } from "./dom.js";
-import { duration, indentedJson } from "./format.js";
+import { countdown } from "./expiry.js";
+import { indentedJson } from "./format.js";
 
 const CELL_CHARACTERS_MAX = 200;
 const JSON_CHARACTERS_MAX = 16 * 1024; // a page has many values, and indentation can multiply their size
@@ -49,6 +50,6 @@ export const ENTRY_COLUMNS = {
     (entry) => [expandable(entry.value, indented), entry.truncated && h("span.tag", null, "too long to edit")],
     "line",
   ],
-  ttl: ["Expires", (entry) => (entry.ttl_ms === undefined ? "never" : `in ${duration(entry.ttl_ms / 1000)}`), "number"],
+  ttl: ["Expires", (entry) => (entry.deadline ? countdown(entry.deadline, "in ") : "never"), "number"],
   fields: ["Fields", streamFields, "line"],
 };

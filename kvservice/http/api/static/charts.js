@@ -8,19 +8,24 @@ const SAMPLES_MIN = 15;
 const slider = byId("at");
 const isNow = () => slider.value === slider.max;
 
+// The time that the user has chosen, or null for now. Its position changes with each new sample.
+let moment = null;
+
 export function drawCharts(history, cluster) {
   const { series } = history;
   byId("hour").hidden = !cluster?.keys && ![...series.reads, ...series.writes, ...history.without_leader].some(Boolean);
-  const wasNow = isNow();
   slider.max = series.reads.length - 1;
   // A node that started a few minutes ago would otherwise draw a sliver at the right edge.
   const firstSample = series.memory.findIndex((bytes) => bytes !== null);
   slider.min = Math.max(0, Math.min(firstSample, slider.max - SAMPLES_MIN));
-  if (wasNow) slider.value = slider.max;
-  slider.oninput = () => drawCharts(history, cluster);
+  slider.value = moment === null ? slider.max : (moment - history.start) / history.step_s;
+  slider.oninput = () => {
+    moment = isNow() ? null : history.start + slider.value * history.step_s;
+    drawCharts(history, cluster);
+  };
 
   const at = Number(slider.value);
-  slider.ariaValueText = isNow() ? "now" : clock(history.start + at * history.step_s);
+  slider.ariaValueText = isNow() ? "now" : clock(history.start + at * history.step_s, { second: "2-digit" });
   draw("at-time", slider.ariaValueText);
   const own = cluster?.members.find(({ name }) => name === cluster.node);
   const charts = [commands(series, at), latency(series, at), errors(history, at), memory(history, at, own)];

@@ -26,7 +26,8 @@ export function startCommands() {
   const input = byId("line");
   byId("line-db").onchange = ({ target }) => select(Number(target.value));
   byId("earlier").onclick = () => recall(-1);
-  byId("clear").onclick = () => byId("replies").replaceChildren();
+  // The command that is running stays: its reply may be the only copy of an element that it pops.
+  byId("clear").onclick = () => byId("replies").replaceChildren(...(isRunning ? [byId("replies").lastChild] : []));
   byId("prompt").onsubmit = (event) => {
     event.preventDefault();
     submit();

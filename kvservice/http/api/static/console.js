@@ -7,7 +7,9 @@ import { call, url } from "./api.js";
 import { showBackups } from "./backups.js";
 import { drawCharts } from "./charts.js";
 import { showCommands, startCommands } from "./commands.js";
+import { showDocs } from "./docs.js";
 import { byId } from "./dom.js";
+import { startCountdowns } from "./expiry.js";
 import { setNodeTime } from "./format.js";
 import { showIndexes, startIndexes } from "./indexes.js";
 import { showKeys, startKeys } from "./keys.js";
@@ -29,10 +31,16 @@ const PAGES = {
   activity: showActivity,
   backups: showBackups,
   shards: () => false, // drawn with each answer about the cluster
+  api: showDocs,
 };
+const PAGE_OF = { key: "keys", lease: "locks" };
+const links = document.querySelectorAll("a[data-page]");
 
 let cluster = null;
 let visits = 0;
+let previous = null;
+// The last address of each page, to which its link leads back.
+const places = new Map();
 let isRefused = false;
 
 async function pause(ms) {
@@ -66,14 +74,17 @@ async function showHistory() {
 }
 
 async function showPage() {
-  const address = currentAddress();
-  const wanted = address.page === "key" ? "keys" : address.page;
+  const address = { ...currentAddress(), from: previous };
+  const wanted = Object.hasOwn(PAGE_OF, address.page) ? PAGE_OF[address.page] : address.page;
   const page = Object.hasOwn(PAGES, wanted) ? wanted : "now";
-  for (const link of document.querySelectorAll("nav a")) {
+  previous = address.page;
+  places.set(page, { db: address.db, hash: location.hash });
+  for (const link of links) {
     const name = link.dataset.page;
+    const place = name !== page && places.get(name);
     byId(`page-${name}`).hidden = name !== page;
     link.ariaCurrent = name === page ? "page" : null;
-    link.href = addressOf(name, "", address.db);
+    link.href = (place?.db === address.db && place.hash) || addressOf(name, "", address.db);
   }
   const visit = ++visits;
   while (visit === visits && (await PAGES[page](address))) await pause(PAGE_POLL_MS);
@@ -83,7 +94,14 @@ byId("skip").onclick = (event) => {
   event.preventDefault(); // the address must keep naming the page
   byId("main").focus();
 };
-for (const link of document.querySelectorAll("nav a")) {
+// A fast node answers between the two clicks of a double click, so waiting for the answer does not prevent a second write.
+function ignoreSecondClick(event) {
+  if (event.detail < 2 || !event.target.closest("form button:not([type=button]), button.danger, [data-writes]")) return;
+  event.preventDefault();
+  event.stopPropagation();
+}
+addEventListener("click", ignoreSecondClick, { capture: true });
+for (const link of links) {
   link.onclick = () => {
     if (link.hash === location.hash) go(link.hash);
     scrollTo(0, 0);
@@ -91,8 +109,10 @@ for (const link of document.querySelectorAll("nav a")) {
 }
 startAccount(() => {
   answer = showCluster();
+  previous = null; // what was read as another user is read again
   showPage();
 });
+startCountdowns();
 startKeys();
 startIndexes();
 startLocks();

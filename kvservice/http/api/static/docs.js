@@ -1,14 +1,15 @@
-// The page /docs: every operation of the OpenAPI document, with its types and a form that sends it to this node.
+// The API page, also at /docs: every operation of the OpenAPI document, with its types and a form that sends it to this node.
 
-import { startAccount } from "./account.js";
+import { refusal } from "./account.js";
 import { call, send } from "./api.js";
 import { VERBATIM, copyable, lineField } from "./dialogs.js";
-import { block, draw, h, mono, soft, table } from "./dom.js";
+import { block, byId, draw, h, mono, soft, table } from "./dom.js";
 import { indentedJson } from "./format.js";
 
 const ANSWER_CHARACTERS_MAX = 200_000;
 
-const openapi = await call("GET", "openapi.json");
+let openapi = null;
+
 const nameOf = (reference) => reference.$ref.split("/").pop();
 const jsonOf = (part) => part.content["application/json"];
 const quoted = (text) => `'${text.replaceAll("'", "'\\''")}'`;
@@ -59,11 +60,13 @@ function trial(method, path, { parameters, requestBody }) {
   const area = requestBody && h("textarea", { ...VERBATIM, rows: 4 }, JSON.stringify(jsonOf(requestBody).example));
   const status = h("p", { role: "status" });
   const result = h("div");
+  const sender = h("button", null, "Send");
   const given = (place) =>
     fields.filter((field) => field.in === place && field.read()).map((field) => [field.name, field.read()]);
 
   async function onsubmit(event) {
     event.preventDefault();
+    if (sender.ariaDisabled) return;
     const target = new URL(`.${path}`, location);
     target.search = given("query")
       .map(([name, value]) => `${name}=${encoded(value)}`)
@@ -72,6 +75,7 @@ function trial(method, path, { parameters, requestBody }) {
     if (area) options.push(`--json ${quoted(area.value)}`);
     const curl = copyable([`curl -X ${method}`, quoted(target.href), ...options].join(" "));
     status.textContent = "Waiting…";
+    sender.ariaDisabled = "true";
     result.replaceChildren(curl);
     try {
       const response = await send(method, target, { body: area?.value, headers: Object.fromEntries(given("header")) });
@@ -81,15 +85,16 @@ function trial(method, path, { parameters, requestBody }) {
       status.textContent = `${response.status} ${response.statusText}`;
       result.replaceChildren(h("pre", { tabindex: 0 }, answer), curl);
     } catch (error) {
-      status.textContent = `No answer: ${error.message}`;
+      status.textContent = `No answer: ${error.message}.${method === "GET" ? "" : " It may or may not have been applied."}`;
     }
+    sender.ariaDisabled = null;
   }
   return h(
     "form",
     { onsubmit },
     fields.map((field) => field.element),
     area && h("label.field", null, "Body", area),
-    h("div.row", null, h("button", null, "Send"), status),
+    h("div.row", null, sender, status),
     result,
   );
 }
@@ -114,24 +119,36 @@ function operationView({ method, path, operation }) {
   );
 }
 
-const operations = Object.entries(openapi.paths).flatMap(([path, methods]) =>
-  Object.entries(methods).map(([method, operation]) => ({
-    method: method.toUpperCase(),
-    path,
-    operation,
-    tag: operation.tags[0],
-  })),
-);
-const tags = [...new Set(operations.map(({ tag }) => tag))];
-const errorColumns = [
-  ["Status", ([name]) => name.replace("Error", "")],
-  ["Codes", ([, { description }]) => description, "prose"],
-];
+// It is drawn once, so that what was typed and answered stays.
+export async function showDocs() {
+  if (openapi) return;
+  try {
+    openapi = await call("GET", "openapi.json");
+  } catch (error) {
+    draw("operations", refusal(error));
+    return;
+  }
+  drawOperations();
+}
 
-startAccount();
-draw("about", openapi.info.description);
-draw(
-  "operations",
-  tags.map((tag) => block(tag, operations.filter((one) => one.tag === tag).map(operationView))),
-  block("Errors", table(errorColumns, Object.entries(openapi.components.responses))),
-);
+function drawOperations() {
+  const operations = Object.entries(openapi.paths).flatMap(([path, methods]) =>
+    Object.entries(methods).map(([method, operation]) => ({
+      method: method.toUpperCase(),
+      path,
+      operation,
+      tag: operation.tags[0],
+    })),
+  );
+  const tags = [...new Set(operations.map(({ tag }) => tag))];
+  const errorColumns = [
+    ["Status", ([name]) => name.replace("Error", "")],
+    ["Codes", ([, { description }]) => description, "prose"],
+  ];
+
+  draw("about", openapi.info.description);
+  byId("operations").replaceChildren(
+    ...tags.map((tag) => block(tag, operations.filter((one) => one.tag === tag).map(operationView))),
+    block("Errors", table(errorColumns, Object.entries(openapi.components.responses))),
+  );
+}

@@ -3,6 +3,8 @@
 
 const SVG_TAGS = ["svg", "path", "line"];
 const SHORTENED_ROWS = 8; // as in console.css
+const MORE_ROWS_MIN = 50;
+const MORE_ROWS_MAX = 1000;
 const isPresent = (value) => value !== null && value !== undefined && value !== false;
 const flattened = (children) => children.flat(Infinity).filter(isPresent);
 
@@ -42,6 +44,8 @@ function morph(old, next) {
     if (old.data !== next.data) old.data = next.data;
   } else {
     old.onclick = next.onclick;
+    // The user has opened it.
+    if (old.open && old.firstChild.textContent === next.firstChild?.textContent) next.open = true;
     for (const { name } of [...old.attributes]) if (!next.hasAttribute(name)) old.removeAttribute(name);
     for (const { name, value } of next.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
     const kept = [...old.childNodes];
@@ -65,6 +69,9 @@ export function table(columns, rows) {
     h("tbody", { role: "rowgroup" }, rows.map(cells).map(line)),
   );
 }
+
+// How many rows a list has after "Show more". The steps grow, so that the end of a long list can be reached.
+export const moreThan = (rows) => rows + Math.min(Math.max(rows, MORE_ROWS_MIN), MORE_ROWS_MAX);
 
 // Shows the first rows of a table or list until a box is checked. The style sheet hides the others.
 export function shortened(list, length) {

@@ -4,11 +4,11 @@ import { refusal } from "./account.js";
 import { command } from "./api.js";
 import { inUrl, printable } from "./bytes.js";
 import { shown } from "./cells.js";
-import { button, h, mono, shortened, soft, table } from "./dom.js";
+import { button, h, mono, moreThan, shortened, soft, table } from "./dom.js";
 import { count, duration } from "./format.js";
 
 const PAGE_PENDING = 50;
-const ROWS_MAX = 1000; // an application that never deletes its consumers leaves many thousands
+const PAGE_ROWS = 1000; // an application that never deletes its consumers leaves many thousands
 
 const CONSUMER_COLUMNS = [
   ["Consumer", (consumer) => shown(consumer.name), "wide"],
@@ -33,9 +33,13 @@ async function rowsOf(db, args, rowOf = (row) => row) {
   }
 }
 
-// `choice` is { name, pending }: the group to look into, and how many pending entries to read.
-export async function readGroups(db, key, { name, pending = PAGE_PENDING } = {}) {
-  const groups = await rowsOf(db, ["XINFO", "GROUPS", key], Object.fromEntries);
+// `choice` is { name, pending, listed }: the group to look into, how many pending entries to read, and how many groups
+// and consumers to list.
+export async function readGroups(db, key, { name, pending = PAGE_PENDING, listed = PAGE_ROWS } = {}) {
+  const groups = {
+    ...(await rowsOf(db, ["XINFO", "GROUPS", key], Object.fromEntries)),
+    choice: { name, pending, listed },
+  };
   const chosen = name !== undefined && groups.rows?.find((group) => inUrl(group.name) === inUrl(name));
   if (!chosen) return groups;
   const [consumers, entries] = await Promise.all([
@@ -46,11 +50,12 @@ export async function readGroups(db, key, { name, pending = PAGE_PENDING } = {})
 }
 
 // `choose` is called with a new choice for readGroups.
-export function groupsView({ rows, error, chosen, consumers, entries }, choose) {
+export function groupsView({ rows, error, chosen, consumers, entries, choice }, choose) {
+  const amend = (change) => choose({ ...choice, ...change });
   if (error) return refusal(error);
   if (!rows.length) return h("p.row.soft", null, "This stream has no consumer groups.");
   const chooser = (group) =>
-    button(shown(group.name), () => choose({ name: group.name }), {
+    button(shown(group.name), () => amend({ name: group.name, pending: PAGE_PENDING }), {
       class: "link",
       "aria-current": group === chosen && "true",
     });
@@ -64,7 +69,7 @@ export function groupsView({ rows, error, chosen, consumers, entries }, choose) 
   return h(
     "div.groups",
     null,
-    bounded(columns, rows),
+    bounded(columns, rows, choice, amend),
     soft("Lag: entries not yet delivered to the group. Pending: delivered, but not yet acknowledged."),
     chosen
       ? [
@@ -73,10 +78,12 @@ export function groupsView({ rows, error, chosen, consumers, entries }, choose) 
             bounded(
               CONSUMER_COLUMNS,
               all.toSorted((a, b) => b.pending - a.pending || a.idle - b.idle),
+              choice,
+              amend,
             ),
           ),
           h("h3", null, `Pending entries of ${printable(chosen.name)}`),
-          part(entries, (oldest) => pendingView(chosen, oldest, choose)),
+          part(entries, (oldest) => pendingView(chosen, oldest, amend)),
         ]
       : h("p.row", null, "Choose a group to see its consumers and pending entries."),
   );
@@ -84,14 +91,16 @@ export function groupsView({ rows, error, chosen, consumers, entries }, choose) 
 
 const part = ({ rows, error }, view) => (error ? refusal(error) : rows.length ? view(rows) : soft("None."));
 
-function bounded(columns, rows) {
-  const first = rows.slice(0, ROWS_MAX);
-  const left = first.length < rows.length && soft(`${count(rows.length - first.length)} more are not shown.`);
+function bounded(columns, rows, { listed }, amend) {
+  const first = rows.slice(0, listed);
+  const more = button("Show more", () => amend({ listed: moreThan(listed) }));
+  const left =
+    first.length < rows.length &&
+    h("p.row.soft", null, `${count(rows.length - first.length)} more are not listed.`, more);
   return h("div", null, shortened(table(columns, first), first.length), left);
 }
 
-function pendingView({ name, pending }, oldest, choose) {
-  const wanted = Math.min(ROWS_MAX, oldest.length + PAGE_PENDING);
+function pendingView({ pending }, oldest, amend) {
   return h(
     "div",
     null,
@@ -100,7 +109,7 @@ function pendingView({ name, pending }, oldest, choose) {
       "p.row",
       null,
       h("span.soft", null, `${count(oldest.length)} of ${count(Math.max(pending, oldest.length))}, oldest first`),
-      oldest.length < Math.min(pending, ROWS_MAX) && button("Show more", () => choose({ name, pending: wanted })),
+      oldest.length < pending && button("Show more", () => amend({ pending: moreThan(oldest.length) })),
     ),
   );
 }

@@ -1,23 +1,28 @@
 // The Indexes page: the list of indexes, and the fields of the chosen one with a form that queries it.
 
 import { refusal } from "./account.js";
-import { addressOf } from "./address.js";
+import { addressOf, go } from "./address.js";
 import { command } from "./api.js";
-import { inUrl, printable } from "./bytes.js";
+import { inUrl, isText, printable } from "./bytes.js";
 import { expandable, shown } from "./cells.js";
 import { copyable } from "./dialogs.js";
-import { button, byId, draw, h, mono, table } from "./dom.js";
+import { button, byId, draw, h, mono, soft, table } from "./dom.js";
 import { count, counted } from "./format.js";
 
 const PAGE_RESULTS = 10;
 const SCORE_DIGITS = 4;
 
 let chosen = null;
+let shownAddress = null;
 let requests = 0; // only the answer to the latest one is shown
 
 const named = (pairs) => Object.fromEntries(pairs);
 const spaced = (items) => items?.map((item) => [item, " "]);
 const keyLink = (key) => h("a", { href: addressOf("key", key) }, shown(key));
+// The query is in the address, so that going back from a match leads to the same page of results.
+const goTo = (query, offset) => go(addressOf("indexes", chosen.name, 0, { query, offset }));
+// A field without an alias is named by its path, whose punctuation a query must escape.
+const inQuery = (name) => (isText(name) ? name.replace(/[^\w\x80-\uffff]/g, "\\$&") : printable(name));
 
 function indexLink(index) {
   return h(
@@ -46,7 +51,7 @@ const INDEX_COLUMNS = [
 export function startIndexes() {
   byId("query").onsubmit = (event) => {
     event.preventDefault();
-    search(byId("query-text").value.trim() || "*", 0);
+    goTo(byId("query-text").value.trim() || "*", 0);
   };
 }
 
@@ -60,29 +65,39 @@ async function readIndex(name) {
   }
 }
 
-export async function showIndexes({ name }) {
+export async function showIndexes({ name, query, offset }) {
   const request = ++requests;
-  byId("index").hidden = true;
+  if (!chosen || inUrl(chosen.name) !== inUrl(name)) byId("index").hidden = true;
+  if (shownAddress !== location.hash) byId("query-text").value = isText(query) ? query : "";
+  shownAddress = location.hash;
   let indexes;
   try {
     indexes = await Promise.all((await command(0, ["FT._LIST"])).map(readIndex));
   } catch (error) {
-    if (request === requests) draw("indexes-table", refusal(error));
+    if (request !== requests) return;
+    byId("index").hidden = true;
+    draw("indexes-table", refusal(error));
     return;
   }
   if (request !== requests) return;
   chosen = indexes.find((index) => !index.error && (name === "" || inUrl(index.name) === inUrl(name)));
+  const isMissing = name !== "" && !indexes.some((index) => inUrl(index.name) === inUrl(name));
   const advice = [
     h("p", null, "None yet. An index finds documents or hashes by their fields. Create one on the Commands page:"),
     copyable("FT.CREATE users ON JSON PREFIX 1 user: SCHEMA $.city AS city TAG"),
   ];
-  draw("indexes-table", indexes.length ? table(INDEX_COLUMNS, indexes) : advice);
+  draw(
+    "indexes-table",
+    indexes.length ? table(INDEX_COLUMNS, indexes) : advice,
+    isMissing && soft(["There is no index ", shown(name), "."]),
+  );
+  byId("index").hidden = !chosen;
   if (!chosen) return;
-  const fields = chosen.fields.map(({ attribute, type }) => `@${printable(attribute)} ${type}`);
+  const fields = chosen.fields.map(({ attribute, type }) => `@${inQuery(attribute)} ${type}`);
   draw("index-name", "Query ", shown(chosen.name));
   draw("index-fields", `Fields: ${fields.join(", ")}`);
-  draw("matches");
-  byId("index").hidden = false;
+  if (query) await search(query, offset);
+  else draw("matches");
 }
 
 // Fields are labelled by their position, because a name may be binary. Dialect 3 returns all values of a path.
@@ -109,6 +124,8 @@ async function search(query, offset) {
       .map(({ id, score, extra_attributes: values }) => ({ key: id, score: Number(score), values: named(values) }));
     drawMatches({ query, offset, total, matches });
   } catch (error) {
+    // A syntax error quotes what follows it, which may be nothing.
+    error.message = error.message.replace(/ near ?(?=;|$)/, ", the end of the query");
     if (request === requests) draw("matches", refusal(error));
   }
 }
@@ -144,9 +161,10 @@ function drawMatches({ query, offset, total, matches }) {
       "p.row",
       null,
       h("b", { role: "status" }, range, counted(total, "match", "matches")),
-      offset > 0 && button("Previous", () => search(query, offset - PAGE_RESULTS)),
-      end < total && button("Next", () => search(query, end)),
+      offset > 0 && button("Previous", () => goTo(query, Math.max(0, offset - PAGE_RESULTS))),
+      end < total && button("Next", () => goTo(query, end)),
     ),
+    Number(chosen.indexing) > 0 && soft("The index is still being built, so matches may be missing."),
     matches.length > 0 &&
       h("div.entries", { role: "region", "aria-label": "Matches", tabindex: 0 }, table(columns, matches)),
   );

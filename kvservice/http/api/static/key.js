@@ -3,12 +3,22 @@
 import { refusal } from "./account.js";
 import { go } from "./address.js";
 import { get } from "./api.js";
-import { hexDump, isText } from "./bytes.js";
+import { hexDump, inUrl, isText } from "./bytes.js";
 import { ENTRY_COLUMNS, shown } from "./cells.js";
 import { VERBATIM, notice } from "./dialogs.js";
-import { button, byId, draw, h, soft, table } from "./dom.js";
-import { addEntry, changeExpiry, changeFieldExpiry, deleteKey, editEntry, editString, removeEntry } from "./editing.js";
-import { count, counted, duration, indentedJson, size } from "./format.js";
+import { button, byId, draw, h, moreThan, soft, table } from "./dom.js";
+import {
+  addEntry,
+  changeExpiry,
+  changeFieldExpiry,
+  deleteKey,
+  editDocument,
+  editEntry,
+  editString,
+  removeEntry,
+} from "./editing.js";
+import { countdown, withDeadline } from "./expiry.js";
+import { count, counted, indentedJson, size } from "./format.js";
 import { groupsView, readGroups } from "./groups.js";
 import { treeOf, treeView } from "./tree.js";
 import { DOCUMENT, TYPES, entryName } from "./types.js";
@@ -32,38 +42,52 @@ export function closeKey() {
 
 // `back` is the address of the list. `onLoad` is called with the name and the key after each read.
 export function openKey({ db, name, back, onLoad }) {
-  opened = { db, name, back, onLoad, view: null, filter: {}, key: null };
+  // After a visit to another page, the view and the place in the key are still there.
+  const isSame = opened?.db === db && inUrl(opened.name) === inUrl(name);
+  opened = { view: null, filter: {}, key: null, wanted: 0, ...(isSame && opened), db, name, back, onLoad };
   byId("page-keys").classList.add("has-key");
-  drawPane(null, soft("Loading…"));
+  if (!isSame) drawPane(null, soft("Loading…"));
   byId("key-pane").focus();
   load();
 }
 
-// Without a cursor, it reads as many entries as are shown, so that an edit far down does not lose the place.
-async function read({ name, db, filter, key: before }, cursor) {
-  const wanted = filter.match ? PAGE_ENTRIES_MAX : Math.max(PAGE_ENTRIES, cursor ? 0 : (before?.entries?.length ?? 0));
-  const query = { key: name, db, ...filter, limit: Math.min(wanted, PAGE_ENTRIES_MAX), truncate: VALUE_BYTES_MAX };
-  let key = await get("key", { ...query, cursor, with_version: !cursor });
-  // A part of a document cannot be shown as a tree.
-  if (key.type === DOCUMENT && key.truncated) key = await get("key", { ...query, truncate: 0, with_version: true });
-  // Entries of earlier pages stay in view, so the version stays that of the first page.
-  const { version } = cursor ? before : key;
-  for (let requests = 1; requests < REQUESTS_MAX && key.cursor && !key.entries.length; requests += 1) {
-    key = await get("key", { ...query, cursor: key.cursor });
-  }
-  return { ...key, version };
+async function readPage({ name, db, filter }, options) {
+  const page = await get("key", { key: name, db, ...filter, truncate: VALUE_BYTES_MAX, ...options });
+  return withDeadline({ ...page, entries: page.entries?.map(withDeadline) });
 }
 
-async function load(cursor) {
+// Reads until there are `wanted` entries, and continues `before` if that is given. The version stays that of the first
+// page. The result `isMixed` if the key has changed since then.
+async function read(asked, before) {
+  const { match } = asked.filter;
+  const wanted = Math.max(asked.wanted, match ? 1 : PAGE_ENTRIES);
+  const limitAfter = (length) => (match ? PAGE_ENTRIES_MAX : Math.min(wanted - length, PAGE_ENTRIES_MAX));
+  const first = before ?? (await readPage(asked, { limit: limitAfter(0), with_version: true }));
+  // A part of a document cannot be shown as a tree.
+  if (first.type === DOCUMENT && first.truncated) return readPage(asked, { truncate: 0, with_version: true });
+  let key = first;
+  for (let emptyPages = 0; key.cursor && key.entries.length < wanted && emptyPages < REQUESTS_MAX; ) {
+    const page = await readPage(asked, { cursor: key.cursor, limit: limitAfter(key.entries.length) });
+    if (page.type !== key.type) throw new Error("The key has another type now. Reload it.");
+    if (!page.entries.length) emptyPages += 1;
+    key = { ...page, version: first.version, entries: [...key.entries, ...page.entries] };
+  }
+  if (key === first) return key;
+  const now = await readPage(asked, { limit: 1, truncate: 1, with_version: true });
+  return { ...key, isMixed: first.isMixed || now.version !== first.version || now.length !== first.length };
+}
+
+// It reads as many entries as were asked for, so that an edit far down does not lose the place.
+async function load(before) {
   // A new object, so that the answer to an earlier load is dropped.
   opened = { ...opened };
   const asked = opened;
-  const earlier = cursor && asked.key.entries;
   try {
-    const key = await read(asked, cursor);
+    let key = await read(asked, before);
+    // Entries may have moved between the pages. A search is not repeated, because it may have taken many presses.
+    if (before && key.isMixed && !asked.filter.match) key = await read(asked);
     const groups = key.type === "stream" && (await readGroups(asked.db, asked.name, asked.group));
     if (asked !== opened) return;
-    if (earlier && key.type === asked.key.type) key.entries = [...earlier, ...key.entries];
     // A search returns the members of a sorted set in no particular order.
     if (key.type === "zset" && asked.filter.match) key.entries.sort((a, b) => scoreOf(a) - scoreOf(b) || 0);
     opened.key = { ...key, db: asked.db };
@@ -76,6 +100,12 @@ async function load(cursor) {
     opened.filter = {}; // it may not fit the type that the key has now
     drawPane(null, refusal(error));
   }
+}
+
+function loadMore() {
+  const { key, filter } = opened;
+  opened.wanted = filter.match ? key.entries.length + 1 : moreThan(key.entries.length);
+  load(key);
 }
 
 function drawPane(length, ...content) {
@@ -108,18 +138,18 @@ function drawKey() {
       await load();
     }
   }
-  const expiry = key.ttl_ms === null ? "does not expire" : key.ttl_ms && `expires in ${duration(key.ttl_ms / 1000)}`;
+  const expiry = key.deadline === null ? "does not expire" : key.deadline && countdown(key.deadline, "expires in ");
   const groups = opened.groups.rows?.length && counted(opened.groups.rows.length, "consumer group");
   const facts = [TYPES[key.type].label, key.bytes && `${size(key.bytes)} in memory`, expiry, groups];
   drawPane(
     key.entries && counted(key.length, ...TYPES[key.type].unit),
-    soft(facts.filter(Boolean).join(", ")),
+    soft(facts.filter(Boolean).map((fact, index) => [index > 0 && ", ", fact])),
     h(
       "p.row",
       null,
-      key.entries
-        ? button("Add entry", editing(addEntry, key))
-        : key.type === "string" && !key.truncated && button("Edit value", editing(editString, key)),
+      key.entries && button("Add entry", editing(addEntry, key)),
+      key.type === "string" && !key.truncated && button("Edit value", editing(editString, key)),
+      key.type === DOCUMENT && button("Edit value", () => editing(editDocument, key, textOf(key))()),
       button("Expiry", editing(changeExpiry, key)),
       button("Delete key", remove, { class: "danger far" }),
     ),
@@ -150,13 +180,15 @@ function streamView(key) {
   return [h("p.row.views", { role: "group", "aria-label": "Show" }, buttons), view];
 }
 
+const textOf = ({ value }) => (value.length <= VALUE_BYTES_MAX && indentedJson(value)) || value;
+
 function documentView(key) {
   key.tree ??= treeOf(key.value);
   const isLong = key.value.length > VALUE_BYTES_MAX;
   const [buttons, view] = chosenView({
     Tree: () => treeView(key.tree, drawKey),
     Text: () => [
-      h("pre", { tabindex: 0 }, (!isLong && indentedJson(key.value)) || key.value.slice(0, VALUE_BYTES_MAX)),
+      h("pre", { tabindex: 0 }, isLong ? key.value.slice(0, VALUE_BYTES_MAX) : textOf(key)),
       isLong && soft("Only the beginning is shown. The tree has all of it."),
     ],
   });
@@ -188,6 +220,7 @@ function filterView(key) {
   const { match, reverse = false } = opened.filter;
   function apply(filter) {
     opened.filter = filter;
+    opened.wanted = 0;
     load();
   }
   const canSearch = ["hash", "set", "zset"].includes(key.type) && (Boolean(match) || key.length > SEARCH_ENTRIES_MIN);
@@ -224,7 +257,8 @@ function entriesView(key) {
       "p.row",
       null,
       h("span.soft", null, `${count(key.entries.length)} of ${count(key.length)}`),
-      key.cursor && button("Show more", () => load(key.cursor)),
+      key.cursor && button("Show more", loadMore),
     ),
+    key.isMixed && soft("The key changed while it was read, so entries may be missing, repeated or out of date."),
   ];
 }

@@ -5,17 +5,21 @@ import { addressOf, currentAddress, go } from "./address.js";
 import { get } from "./api.js";
 import { inUrl, printable } from "./bytes.js";
 import { shown } from "./cells.js";
-import { button, byId, draw, h, soft, table } from "./dom.js";
+import { button, byId, draw, h, moreThan, soft, table } from "./dom.js";
 import { addKey } from "./editing.js";
-import { count, counted, duration, size } from "./format.js";
+import { countdown, withDeadline } from "./expiry.js";
+import { count, counted, size } from "./format.js";
 import { closeKey, openKey } from "./key.js";
 import { filterOf, searchFor, shorterPrefixes } from "./search.js";
+import { ownShard } from "./shards.js";
 import { DOCUMENT, TYPES } from "./types.js";
 
 const PAGE_KEYS = 50;
+const PAGE_KEYS_MAX = 1000;
 const REQUESTS_MAX = 10; // for one press: each examines up to 20,000 keys
 const SURVEY_POLL_MS = 2000;
-const PREFIXES_SHOWN = 20;
+const PREFIXES_SHOWN = 20; // as many as a survey has
+const PAGE_PREFIXES_MAX = 20_000;
 const byName = new Intl.Collator("en", { numeric: true });
 
 // The current search. A late response to an earlier search updates only that search's own object.
@@ -26,7 +30,7 @@ export function startKeys() {
     // The box shows binary bytes as \xNN, which must not turn into these four characters.
     const typed = byId("pattern").value;
     const text = typed === printable(search.text) ? search.text : typed;
-    go(addressOf("keys", text, Number(byId("db").value), byId("type").value));
+    go(addressOf("keys", text, Number(byId("db").value), { type: byId("type").value }));
   }
   const types = Object.entries(TYPES).map(([value, { label }]) => h("option", { value }, label));
   draw("type", h("option", { value: "" }, "All types"), types);
@@ -44,15 +48,20 @@ export function startKeys() {
   };
 }
 
-export function showKeys({ page, name, db, type }) {
+const isSearch = (db, text, type) =>
+  search?.db === db && inUrl(search.text) === inUrl(text) && search.filter.type === type;
+
+export function showKeys({ page, name, db, type, from }) {
   if (page === "keys") {
     closeKey();
     find(db, name, Object.hasOwn(TYPES, type) ? type : undefined);
     return;
   }
-  if (search?.db !== db || search.error) find(db, "");
+  // The list stays as it is while keys are opened beside it.
+  if (search?.db !== db) find(db, "");
+  else if (search.error || (from !== "key" && from !== "keys")) find(db, search.text, search.filter.type);
   drawList();
-  openKey({ db, name, back: addressOf("keys", search.text, db, search.filter.type), onLoad: updateRow });
+  openKey({ db, name, back: addressOf("keys", search.text, db, search.filter), onLoad: updateRow });
 }
 
 export function keyLink(name, db) {
@@ -61,22 +70,41 @@ export function keyLink(name, db) {
   return h("a", { href, "aria-current": href === addressOf(open.page, open.name, open.db) && "true" }, shown(name));
 }
 
+const newTally = () => ({ keys: 0, examined: 0, cursor: "0", prefixes: new Map(), hasAllPrefixes: true });
+
+// To keep the place, the same search gets as many keys as it had, and the old list stays until they have arrived.
 async function find(db, text, type) {
   const filter = { ...filterOf(text), type };
   const isAll = filter.prefix === "" && !type;
   // The list stops at a page of keys. The tally goes on, to count all that match and their longer prefixes.
-  const tally = { keys: 0, examined: 0, cursor: "0", prefixes: new Map(), hasAllPrefixes: true };
-  const asked = (search = { db, text, filter, isAll, keys: [], examined: 0, cursor: "0", tally });
+  const before = isSearch(db, text, type) && search;
+  const asked = (search = {
+    db,
+    text,
+    filter,
+    isAll,
+    keys: [],
+    examined: 0,
+    cursor: "0",
+    tally: newTally(),
+    wanted: before ? before.wanted : PAGE_KEYS,
+    prefixesShown: before ? before.prefixesShown : PREFIXES_SHOWN,
+    isRepeating: Boolean(before),
+  });
   byId("pattern").value = printable(text);
   byId("type").value = type ?? "";
   drawDatabases("db", () => search.db);
-  await loadMore(asked);
+  await loadMore(asked, asked.wanted);
+  asked.isRepeating = false;
+  drawList();
   if (asked.error || asked !== search) return;
-  if (asked.isAll) loadSurvey(asked);
+  // A survey covers only the shard of this node.
+  const hasSurvey = isAll && (await ownShard().catch(() => null)) === undefined;
+  if (hasSurvey) loadSurvey(asked);
   // A list that is shorter than a page has examined as many keys as the tally would.
   const needsCount = asked.cursor && asked.keys.length >= PAGE_KEYS && matches(asked) === undefined;
-  const needsPrefixes = !filter.match && !isAll && !asked.cursor && asked.keys.length > 1;
-  if (needsCount || needsPrefixes) countMore(asked);
+  const needsPrefixes = !filter.match && !hasSurvey && (isAll || !asked.cursor) && asked.keys.length > 1;
+  if (needsCount || needsPrefixes || wantsAllPrefixes(asked)) countMore(asked);
 }
 
 // The node surveys the whole database in the background, however large it is. The list works without the result.
@@ -97,7 +125,7 @@ async function scan(asked, walk, route, query, needsMore, add) {
   try {
     for (let requests = 0; requests < REQUESTS_MAX && asked === search && walk.cursor && needsMore(); requests += 1) {
       drawList();
-      const page = await get(route, { db: asked.db, ...asked.filter, ...query, cursor: walk.cursor });
+      const page = await get(route, { db: asked.db, ...asked.filter, ...query(), cursor: walk.cursor });
       add(page);
       walk.examined += page.examined;
       walk.cursor = page.cursor;
@@ -109,14 +137,15 @@ async function scan(asked, walk, route, query, needsMore, add) {
   drawList();
 }
 
-function loadMore(asked) {
-  const wanted = asked.keys.length + PAGE_KEYS;
+function loadMore(asked, wanted) {
+  asked.wanted = wanted;
+  const query = () => ({ limit: Math.min(Math.max(wanted - asked.keys.length, PAGE_KEYS), PAGE_KEYS_MAX) });
   function add({ keys, total }) {
-    asked.keys.push(...keys);
+    asked.keys.push(...keys.map(withDeadline));
     asked.keys.sort((a, b) => byName.compare(printable(a.key), printable(b.key)));
     asked.total ??= total;
   }
-  return scan(asked, asked, "keys", { limit: PAGE_KEYS }, () => asked.keys.length < wanted, add);
+  return scan(asked, asked, "keys", query, () => asked.keys.length < wanted, add);
 }
 
 function countMore(asked) {
@@ -131,7 +160,17 @@ function countMore(asked) {
     // A prefix that is listed on one page may have been left out of another.
     tally.isExact = !page.cursor && (tally.hasAllPrefixes || tally.cursor === "0");
   }
-  return scan(asked, tally, "count", {}, () => true, add);
+  const query = () => (wantsAllPrefixes(asked) ? { prefix_limit: PAGE_PREFIXES_MAX } : {});
+  return scan(asked, tally, "count", query, () => tally === asked.tally, add);
+}
+
+const wantsAllPrefixes = (asked) => asked.prefixesShown > PREFIXES_SHOWN;
+
+// The survey and the first count have only the most common prefixes, so the keys are counted again.
+function morePrefixes(asked) {
+  if (!wantsAllPrefixes(asked)) asked.tally = newTally();
+  asked.prefixesShown = moreThan(asked.prefixesShown);
+  countMore(asked);
 }
 
 // `key` is null if it does not exist any more.
@@ -162,10 +201,17 @@ function summary(asked) {
   return `${found}. Searched ${examined}${total ? ` of ${count(total)}` : ""}.`;
 }
 
-function drawPrefixes({ db, text, filter, survey, tally }) {
-  const link = (prefix, ...content) => h("a", { href: addressOf("keys", searchFor(prefix), db, filter.type) }, content);
-  const longer = survey?.prefixes ?? (filter.match ? [] : [...tally.prefixes.values()].filter(({ keys }) => keys > 1));
+function drawPrefixes(asked) {
+  const { db, text, filter, tally, prefixesShown } = asked;
+  const wantsAll = wantsAllPrefixes(asked);
+  const survey = !wantsAll && asked.survey;
+  const link = (prefix, ...content) => h("a", { href: addressOf("keys", searchFor(prefix), db, filter) }, content);
+  const all = survey ? survey.prefixes : filter.match ? [] : [...tally.prefixes.values()];
+  const longer = survey || wantsAll ? all : all.filter(({ keys }) => keys > 1);
   const isExact = survey ? survey.complete : tally.isExact;
+  const isWhole = survey ? survey.complete && all.length < PREFIXES_SHOWN : !tally.cursor && tally.hasAllPrefixes;
+  const listed = Math.min(longer.length, prefixesShown);
+  const hasMore = all.length > 0 && (!isWhole || listed < all.length);
   draw(
     "prefixes",
     filter.prefix !== "" &&
@@ -182,19 +228,27 @@ function drawPrefixes({ db, text, filter, survey, tally }) {
         null,
         longer
           .toSorted((a, b) => b.keys - a.keys || byName.compare(printable(a.prefix), printable(b.prefix)))
-          .slice(0, PREFIXES_SHOWN)
+          .slice(0, prefixesShown)
           .map(({ prefix, keys }) => link(prefix, printable(prefix), h("span", null, count(keys), !isExact && "+"))),
+      ),
+    hasMore &&
+      h(
+        "p.more",
+        null,
+        `${count(listed)} of ${isWhole ? "" : "at least "}${counted(all.length, "prefix", "prefixes")}`,
+        button("More prefixes", () => morePrefixes(asked), { class: "link" }),
       ),
   );
 }
 
 function drawList() {
+  if (search.isRepeating) return;
   const { keys, cursor, db, error, tally, text, filter } = search;
   const columns = [
     ["Key", (key) => keyLink(key.key, db), "wide"],
     ["Type", (key) => (key.type === DOCUMENT ? "JSON" : key.type)],
     ["Length", (key) => TYPES[key.type]?.unit && key.length !== undefined && count(key.length), "number"],
-    ["Expires in", (key) => key.ttl_ms && duration(key.ttl_ms / 1000), "number"],
+    ["Expires in", (key) => key.deadline && countdown(key.deadline), "number"],
     ["Size", (key) => key.bytes && size(key.bytes), "number"],
   ];
   const number = matches(search);
@@ -202,11 +256,13 @@ function drawList() {
   const canCount = number === undefined && keys.length >= PAGE_KEYS && !tally.isLoading;
   const asPrefix = h(
     "a",
-    { href: addressOf("keys", searchFor(text), db, filter.type) },
+    { href: addressOf("keys", searchFor(text), db, filter) },
     "Find keys that begin with this text",
   );
   const more =
-    cursor && search.examined > 0 && button(keys.length ? "Show more" : "Keep searching", () => loadMore(search));
+    cursor &&
+    search.examined > 0 &&
+    button(keys.length ? "Show more" : "Keep searching", () => loadMore(search, moreThan(keys.length)));
   drawPrefixes(search);
   draw(
     "found",

@@ -1,4 +1,4 @@
-// The Locks page: one page of leases and the locks that they hold, or the lock that the address names.
+// The Locks page: a page of locks and a page of leases, or the lock or lease that the address names.
 
 import { refusal } from "./account.js";
 import { addressOf, currentAddress, go } from "./address.js";
@@ -12,8 +12,8 @@ import { keyLink } from "./keys.js";
 const PAGE_LEASES = 100;
 const KEYS_SHOWN = 3;
 
-// The cursors of the pages up to the one that is shown, and the address for which they were read.
-let cursors = ["0"];
+// For each list, the cursors of the pages up to the one that is shown; and the address for which they were read.
+let cursors = null;
 let shownAddress = null;
 let requests = 0;
 
@@ -29,10 +29,22 @@ function keysOf({ keys, key_count: total }) {
   return [keys.slice(0, KEYS_SHOWN).map(link), total > KEYS_SHOWN && ` and ${count(total - KEYS_SHOWN)} more`];
 }
 
+const leaseLink = (id) => h("a", { href: addressOf("lease", String(id), currentAddress().db) }, mono(id));
+
+function waitersOf({ waiting, waiters = [] }) {
+  if (!waiting) return "nobody";
+  const links = waiters.map((id, index) => [index ? ", " : ": ", leaseLink(id)]);
+  return [
+    h("b", null, count(waiting)),
+    links,
+    links.length > 0 && waiting > links.length && ` and ${count(waiting - links.length)} more`,
+  ];
+}
+
 const LOCK_COLUMNS = [
-  ["Lock", (lock) => shown(lock.name), "wide"],
-  ["Held by lease", ({ lease }) => mono(lease.id), "fixed"],
-  ["Waiting", ({ waiting }) => (waiting ? h("b", null, count(waiting)) : "0"), "number"],
+  ["Lock", (lock) => shown(lock.name)],
+  ["Held by lease", ({ lease }) => leaseLink(lease.id), "fixed"],
+  ["Waiting, in order", waitersOf],
   ["Time left", ({ lease }) => timeLeft(lease), "number"],
   ["Token", (lock) => mono(lock.token), "number"],
 ];
@@ -53,14 +65,15 @@ export function startLocks() {
 }
 
 export async function showLocks(address) {
-  if (address !== shownAddress) {
-    [shownAddress, cursors] = [address, ["0"]];
-    byId("lock-name").value = printable(address.name);
+  const { page, name } = address;
+  if (location.hash !== shownAddress) {
+    [shownAddress, cursors] = [location.hash, { locks: ["0"], leases: ["0"] }];
+    byId("lock-name").value = page === "locks" ? printable(name) : "";
   }
   const request = ++requests;
   try {
-    const page = await get("leases", { lock: address.name, cursor: cursors.at(-1), limit: PAGE_LEASES });
-    if (request === requests) draw("locks-tables", pageView(page, address));
+    const view = await (name ? searchView(address) : listsView(address));
+    if (request === requests) draw("locks-tables", view);
     return true;
   } catch (error) {
     if (request === requests) draw("locks-tables", refusal(error));
@@ -68,39 +81,57 @@ export async function showLocks(address) {
   }
 }
 
-function pageView({ leases, cursor }, address) {
-  const isWhole = !cursor && cursors.length === 1;
-  if (!leases.length && address.name) return h("p", null, "Nobody holds a lock with this name.");
-  if (!leases.length && isWhole) {
+async function searchView({ page, name }) {
+  const isLock = page === "locks";
+  const { leases } = await get("leases", isLock ? { lock: name } : { id: name });
+  if (!leases.length) return h("p", null, isLock ? "Nobody holds a lock with this name." : "This lease has ended.");
+  return [locksView(leases, isLock), leasesView(leases)];
+}
+
+// Locks have pages of their own, because most leases may hold none.
+async function listsView(address) {
+  const read = (list) =>
+    get("leases", { with_locks: list === "locks", cursor: cursors[list].at(-1), limit: PAGE_LEASES });
+  const [holders, all] = await Promise.all([read("locks"), read("leases")]);
+  const allPages = pagesView("leases", all, address);
+  if (!all.leases.length && !allPages) {
     return [
       h("p", null, "There are no leases, so no lock is held."),
       soft("A lock that a Redis client takes with SET NX is an ordinary key, and is on the Keys page."),
     ];
   }
-  const turn = (text, next) =>
-    button(text, () => {
-      cursors = next;
-      showLocks(address);
-    });
-  return [
-    h(
-      "p.row.pages",
-      { hidden: isWhole },
-      `Page ${cursors.length} of the leases, oldest first.`,
-      cursors.length > 1 && turn("Previous page", cursors.slice(0, -1)),
-      cursor && turn("Next page", [...cursors, cursor]),
-    ),
-    locksView(leases, Boolean(address.name)),
-    block(counted(leases.length, "lease"), table(LEASE_COLUMNS, leases)),
-  ];
+  return [locksView(holders.leases, false, pagesView("locks", holders, address)), leasesView(all.leases, allPages)];
 }
 
-function locksView(leases, isSearch) {
+// Returns null if the list has only one page.
+function pagesView(list, { cursor }, address) {
+  const earlier = cursors[list];
+  if (!cursor && earlier.length === 1) return null;
+  const turn = (text, next) =>
+    button(text, () => {
+      cursors[list] = next;
+      showLocks(address);
+    });
+  return h(
+    "p.row",
+    null,
+    `Page ${earlier.length} of the ${list}, by the age of the lease.`,
+    earlier.length > 1 && turn("Previous page", earlier.slice(0, -1)),
+    cursor && turn("Next page", [...earlier, cursor]),
+  );
+}
+
+const titleOf = (number, noun, pages) => `${counted(number, noun)}${pages ? " on this page" : ""}`;
+const leasesView = (leases, pages) =>
+  block(titleOf(leases.length, "lease", pages), pages, table(LEASE_COLUMNS, leases));
+
+function locksView(leases, isSearch, pages) {
   const locks = leases.flatMap((lease) => (lease.locks ?? []).map((lock) => ({ ...lock, lease })));
   const total = isSearch ? locks.length : leases.reduce((sum, lease) => sum + (lease.lock_count ?? 0), 0);
   const hidden = leases.filter((lease) => !lease.locks).length;
   return block(
-    counted(total, "lock"),
+    titleOf(total, "lock", pages),
+    pages,
     locks.length > 0 &&
       table(
         LOCK_COLUMNS,

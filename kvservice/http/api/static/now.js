@@ -5,6 +5,7 @@ import { refusal } from "./account.js";
 import { copyable } from "./dialogs.js";
 import { byId, draw, h, mono, shortened, soft, table } from "./dom.js";
 import { clock, count, duration, since, size } from "./format.js";
+import { ofShard } from "./shards.js";
 
 export function drawNow(cluster) {
   const { id, name } = cluster.cluster;
@@ -23,7 +24,12 @@ export function drawNow(cluster) {
     ],
   );
   drawQuorum(cluster);
-  draw("alarms", cluster.alarms.map(alarm), cluster.keys === 0 && cluster.state === "well" && firstStep(cluster));
+  const shard = cluster.shards?.own;
+  const isEmpty = cluster.keys === 0 && !cluster.shards?.shards.some(({ keys, problem }) => keys > 0 || problem);
+  draw("hour-title", cluster.shards && ofShard("Commands and memory", shard));
+  draw("members-title", ofShard("Nodes", shard));
+  draw("events-title", ofShard("Recent events", shard));
+  draw("alarms", cluster.alarms.map(alarm), isEmpty && cluster.state === "well" && firstStep(cluster));
   draw("members", table(memberColumns(cluster), cluster.members));
   draw("events", shortened(h("ol", null, cluster.events.map(event)), cluster.events.length));
 }

@@ -31,10 +31,17 @@ class Locker:
         """Acquire a free lock, let some new leases wait for it, and return its token."""
         token: int = self.stub.Lock(kv_pb2.LockRequest(name=name, lease_id=lease), timeout=TIMEOUT_S).token
         for _ in range(waiting):
-            request = kv_pb2.LockRequest(name=name, lease_id=self.lease(), wait=timedelta(hours=1))
-            self._waiting_calls.append(self.stub.Lock.future(request))
-        until(lambda: self.stub.LockGet(kv_pb2.LockGetRequest(name=name)).waiting == waiting, "the calls to wait")
+            self.wait(name)
         return token
+
+    def wait(self, name: bytes) -> int:
+        """Put a new lease at the end of a lock's queue, and return its id."""
+        lease, state = self.lease(), kv_pb2.LockGetRequest(name=name)
+        before = self.stub.LockGet(state).waiting
+        request = kv_pb2.LockRequest(name=name, lease_id=lease, wait=timedelta(hours=1))
+        self._waiting_calls.append(self.stub.Lock.future(request))
+        until(lambda: self.stub.LockGet(state).waiting > before, "the call to wait")
+        return lease
 
 
 @contextmanager

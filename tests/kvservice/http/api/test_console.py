@@ -7,8 +7,10 @@ import subprocess
 
 import pytest
 
+from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import ROOT, NodeProcess
+from tests.harness.shard_processes import ShardProcesses, slots_at
 from tests.kvservice.http.api.calling import url_of
 from tests.kvservice.http.api.locking import locker_of
 
@@ -96,6 +98,59 @@ def test_web_console_can_browse_keys_and_run_commands(tmp_path):
 def test_console_shows_documents_as_trees_and_queries_indexes(tmp_path):
     with NodeProcess(tmp_path) as node:
         play("documents", {"n1": node})
+
+
+def test_console_reports_success_only_for_what_has_happened(tmp_path):
+    with NodeProcess(tmp_path) as node:
+        play("outcomes", {"n1": node})
+
+
+def back_up_and_prune(node, target):
+    """Take some backups, of which the last removes the others. Return how many snapshots the target lists."""
+    for options in ((), (), ("--keep", "1")):
+        code, said = NodeProcess.redan(
+            "backup", str(target), "--endpoint", "{}:{}".format(*node.addresses["grpc"]), *options
+        )
+        assert code == 0, said
+    assert "removed the snapshot" in said
+    return len(json.loads(NodeProcess.redan("backups", "list", str(target), "-o", "json")[1])["snapshots"])
+
+
+@pytest.mark.nightly
+def test_console_reaches_the_end_of_every_list_and_keeps_the_place(tmp_path):
+    with NodeProcess(tmp_path) as node, locker_of(node) as locker:
+        backups = back_up_and_prune(node, tmp_path / "saved")
+        holder = [locker.lease() for _ in range(121)][-1]
+        locker.lock(b"nightly-report", holder)
+        waiters = [locker.wait(b"nightly-report") for _ in range(2)]
+        play("lists", {"n1": node}, MADE=json.dumps({"holder": holder, "waiters": waiters, "backups": backups}))
+
+
+@pytest.mark.nightly
+def test_console_shows_the_keys_of_all_shards_and_names_the_shard_of_everything_else(tmp_path):
+    with ShardProcesses(tmp_path, shards=2, options=("--leader-wait-ms", "20000")) as cluster:
+        node = cluster[0]["n1"]
+        assert back_up_and_prune(node, tmp_path / "saved") == 1
+        tags = {("own", "other")[cluster.owner_of(tag)]: tag for tag in ("{a}", "{b}")}
+        ranges = [f"{first}-{last}" if first < last else str(first) for first, last, *_ in slots_at(node)]
+        play("sharded", {"n1": node, "other": cluster[1]["n1"]}, MADE=json.dumps({**tags, "ranges": ranges}))
+
+
+@pytest.mark.nightly
+def test_console_edit_is_applied_once_across_a_failover(tmp_path):
+    with ClusterProcesses(tmp_path, 3, "--leader-wait-ms", "15000") as cluster:
+        play("failover", {"n1": cluster.followers()[0], "leader": cluster.leader()})
+
+
+@pytest.mark.nightly
+def test_console_works_over_tls_and_behind_a_proxy(tmp_path):
+    tls = certificate(tmp_path, "node", authority(tmp_path, "ca"))
+    options = ("--tls-cert", str(tls.certificate), "--tls-key", str(tls.key), "--tls-auth-clients", "no")
+    with NodeProcess(tmp_path, "--admin-tls-addr", "127.0.0.1:0", *options) as node:
+        with node.client() as client:
+            client.config_set("requirepass", "secret")
+        [address] = [line["address"] for line in node.events() if line.get("plane") == "admin_tls"]
+        play("remote", {"n1": node}, TLS_URL=f"https://{address}")
 
 
 def test_console_javascript_is_formatted_with_prettier():

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
-from kvservice.http.api.listing import EXAMINED_MAX, PREFIXES_MAX
+from kvservice.http.api.listing import EXAMINED_MAX, PREFIXES
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.kvservice.http.api.calling import command, http_of, refusal
 
@@ -171,8 +171,10 @@ def test_http_count_route_counts_keys_and_groups_them_by_prefix(http, resp):
     assert (page["keys"], page["examined"], page["has_more_prefixes"]) == (152, 153, False)
     assert page["prefixes"] == [{"prefix": "läden:user:", "keys": 150}, {"prefix": "läden:tax/", "keys": 1}]
     [page] = pages(http, "/v1/count", prefix="läden:user:")
-    assert (page["keys"], len(page["prefixes"]), page["has_more_prefixes"]) == (150, PREFIXES_MAX, True)
+    assert (page["keys"], len(page["prefixes"]), page["has_more_prefixes"]) == (150, PREFIXES, True)
     assert http.get("/v1/count?match=*:1?:cart").json()["keys"] == len(resp.keys("*:1?:cart")) == 10
+    [page] = pages(http, "/v1/count", prefix="läden:user:", prefix_limit=150)
+    assert (len(page["prefixes"]), page["has_more_prefixes"]) == (150, False)
 
 
 @pytest.mark.slow

@@ -32,10 +32,11 @@ def test_lease_is_listed_with_its_locks_waiters_and_keys(http, locker):
     token = locker.lock(b"\xff<b>", lease, waiting=2)
     holder, *waiters = leases_of(http)
     assert 0 < holder.pop("remaining_ms") <= 3_600_000
+    queue = [waiter["id"] for waiter in waiters]
     assert holder == {
         "id": lease,
         "ttl_ms": 3_600_000,
-        "locks": [{"name": {"base64": "/zxiPg=="}, "token": token, "waiting": 2}],
+        "locks": [{"name": {"base64": "/zxiPg=="}, "token": token, "waiting": 2, "waiters": queue}],
         "lock_count": 1,
         "keys": [{"db": 2, "key": "worker:1"}],
         "key_count": 1,
@@ -51,6 +52,16 @@ def test_http_lease_list_returns_each_lease_once_across_pages(http, locker, limi
     found = [page["leases"] for page in pages(http, "/v1/leases", limit=limit)]
     assert [lease["id"] for page in found for lease in page] == granted
     assert [*map(len, found)] == lengths
+
+
+def test_http_lease_list_selects_the_holders_of_locks_or_one_lease(http, locker):
+    granted = [locker.lease() for _ in range(9)]
+    for lease in granted[::-2]:
+        locker.lock(b"lock:%d" % lease, lease)
+    found = [[lease["id"] for lease in page["leases"]] for page in pages(http, "/v1/leases", with_locks=True, limit=3)]
+    assert found == [granted[0:6:2], granted[6::2]]
+    assert [lease["id"] for lease in leases_of(http, f"id={granted[3]}")] == [granted[3]]
+    assert leases_of(http, "id=1") == []
 
 
 def test_http_lease_list_truncates_keys_and_locks_but_counts_all(http, locker):
@@ -102,7 +113,7 @@ def test_http_lease_list_shows_user_same_keys_and_locks_as_grpc(http, resp, lock
     assert [*map(is_shown_by_grpc, granted)] == shown
 
 
-@pytest.mark.parametrize("query", ["", "lock=report"])
+@pytest.mark.parametrize("query", ["", "lock=report", "with_locks=true", "id=1"])
 def test_listing_leases_over_http_is_denied_to_user_without_permission_for_get(http, resp, locker, query):
     locker.lock(b"report", locker.lease())
     resp.execute_command("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-get")
@@ -115,7 +126,8 @@ def test_http_api_of_any_shard_lists_locks_and_filters_all_keys_by_type(tmp_path
         node = cluster[1]["n1"]
         with locker_of(node) as locker, http_of(node) as http, node.client() as client:
             locker.lock(b"report", locker.lease(b"{home}worker"), waiting=1)
-            holder, _ = leases_of(http)
+            holder, waiter = leases_of(http)
+            assert leases_of(http, "with_locks=true")[0]["locks"][0]["waiters"] == [waiter["id"]]
             assert (holder["locks"][0]["waiting"], holder["keys"]) == (1, [{"db": 0, "key": "{home}worker"}])
             assert {cluster.owner_of(key) for key in ("{a}", "{b}")} == {0, 1}
             client.rpush("{a}", 1)

@@ -33,8 +33,8 @@ after(async () => {
 });
 
 // Returns a page whose exceptions, policy violations and requests to other hosts fail the run.
-export async function newPage(node) {
-  const page = await browser.newPage({ baseURL: node.url, viewport: SIZES.desk });
+export async function newPage(node, options) {
+  const page = await browser.newPage({ baseURL: node.url, viewport: SIZES.desk, ...options });
   page.setDefaultTimeout(TIMEOUT_MS);
   page.on("pageerror", (error) => problems.push(error.stack));
   page.on("request", (request) => request.url().startsWith(`${node.url}/`) || problems.push(request.url()));
@@ -55,6 +55,33 @@ export async function command(...args) {
 
 export const sees = (page, text, selector = "body") =>
   page.locator(selector).getByText(text).filter({ visible: true }).first().waitFor();
+
+// What a user does with keys and their dialogs.
+export function actionsOn(page) {
+  const dialog = page.locator("dialog");
+  const field = (label) => dialog.getByLabel(label, { exact: true });
+  const press = (name, within = page) => within.getByRole("button", { name, exact: true }).first().press("Enter");
+  const closed = () => dialog.waitFor({ state: "detached" });
+
+  async function open(key) {
+    await page.goto(`/#key/${key}`);
+    await page
+      .locator("#key-pane", { hasText: decodeURIComponent(key) })
+      .getByText("Delete key")
+      .waitFor();
+  }
+
+  async function submit(values = {}, action = "Save") {
+    for (const [label, value] of Object.entries(values)) await field(label).fill(value);
+    await press(action, dialog);
+  }
+
+  async function cancel() {
+    await page.keyboard.press("Escape");
+    await closed();
+  }
+  return { dialog, field, press, closed, open, submit, cancel };
+}
 
 // Checks what is shown with axe-core and for sideways scrolling, and saves screenshots.
 export async function inspect(page, name, looks = ["phone-dark", "desk-light"]) {

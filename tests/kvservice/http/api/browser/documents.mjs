@@ -45,6 +45,13 @@ test("a large document is shown a page at a time, up to its last member", async 
   assert.equal(await page.locator(".tree ul ul > li").count(), 200);
 });
 
+test("a large document is edited", async () => {
+  await page.locator("button", { hasText: "Edit value" }).click();
+  await page.locator("dialog textarea").fill('"small"');
+  await page.keyboard.press("Control+Enter");
+  await sees(page, '$ "small"', ".tree");
+});
+
 test("a document can be added", async () => {
   await click("Add key");
   const dialog = page.locator("dialog");

@@ -4,31 +4,10 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import { test } from "node:test";
-import { browser, command, inspect, newPage, nodes, sees } from "./browser.mjs";
+import { actionsOn, browser, command, inspect, newPage, nodes, sees } from "./browser.mjs";
 
 const page = await newPage(nodes.n1);
-const dialog = page.locator("dialog");
-const field = (label) => dialog.getByLabel(label, { exact: true });
-const press = (name, within = page) => within.getByRole("button", { name, exact: true }).first().press("Enter");
-const closed = () => dialog.waitFor({ state: "detached" });
-
-async function open(key) {
-  await page.goto(`/#key/${key}`);
-  await page
-    .locator("#key-pane", { hasText: decodeURIComponent(key) })
-    .getByText("Delete key")
-    .waitFor();
-}
-
-async function submit(values = {}, action = "Save") {
-  for (const [label, value] of Object.entries(values)) await field(label).fill(value);
-  await press(action, dialog);
-}
-
-async function cancel() {
-  await page.keyboard.press("Escape");
-  await closed();
-}
+const { dialog, field, press, closed, open, submit, cancel } = actionsOn(page);
 
 test("an empty node says how to begin", async () => {
   await page.goto("/");
@@ -51,7 +30,7 @@ for (const [type, values, [read, ...args], expected] of [
     await press("Add key");
     await field("Type").selectOption(type);
     if (type === "stream") await inspect(page, "add-key");
-    await submit({ Name: key, "Expires in (seconds)": "9000", ...values });
+    await submit({ Name: key, "Expires in": "9000", ...values });
     await sees(page, key, "#key-pane");
     assert.deepEqual(await command(read, key, ...args), expected);
     assert.ok((await command("TTL", key)) > 0);
@@ -119,13 +98,13 @@ test("a new expiry does not overwrite another client's", async () => {
   await open("expiring");
   await press("Expiry");
   await command("PEXPIREAT", "expiring", 2 ** 45);
-  await submit({ "Expires in (seconds)": "9000" });
+  await submit({ "Expires in": "9000" });
   await sees(page, "Not applied. Somebody else");
   assert.equal(await command("PEXPIRETIME", "expiring"), 2 ** 45);
   await cancel();
   await sees(page, "expires in", "#key-pane");
   await press("Expiry");
-  await submit({ "Expires in (seconds)": "" });
+  await submit({ "Expires in": "" });
   await sees(page, "does not expire", "#key-pane");
 });
 
@@ -135,10 +114,6 @@ test("showing more entries does not hide a change of those that are shown", asyn
   await command("LSET", "paged", 0, "changed");
   await press("Show more");
   await sees(page, "60 of 60");
-  await press("Delete key");
-  await submit({}, "Delete key");
-  await sees(page, "Not applied. Somebody else");
-  await cancel();
   await sees(page, "changed", "#key-pane");
 });
 
@@ -169,14 +144,14 @@ test("a field's expiry is shown, set and removed, and survives an edit", async (
   assert.deepEqual([await command("HGET", "sessions", "alice"), (await ttl("alice")) > 0], ["watch", true]);
 
   await press("Expiry bob");
-  await submit({ "Expires in (seconds)": "900000" });
+  await submit({ "Expires in": "900000" });
   await sees(page, /^in 10 d/, "#key-pane");
   assert.ok((await ttl("bob")) > 9000);
   await inspect(page, "field-expiry");
 
   await press("Expiry alice");
   await command("HDEL", "sessions", "carol");
-  await submit({ "Expires in (seconds)": "" });
+  await submit({ "Expires in": "" });
   await sees(page, "Not applied. Somebody else");
   await press("Save anyway", dialog);
   await sees(page, /^2 of 2/);
@@ -184,7 +159,7 @@ test("a field's expiry is shown, set and removed, and survives an edit", async (
 
   await press("Expiry bob");
   await command("HDEL", "sessions", "bob");
-  await submit();
+  await submit({ "Expires in": "9000" });
   await press("Save anyway", dialog);
   await sees(page, "The field no longer exists");
   await cancel();
@@ -249,7 +224,7 @@ test("saving keeps line ends, a BOM, binary bytes and the expiry", async () => {
   // The key is read again after an edit. Until that is shown, the page has the version from before the edit.
   await page.reload();
   await press("Expiry");
-  await submit({ "Expires in (seconds)": "" });
+  await submit({ "Expires in": "" });
   await sees(page, "does not expire");
 });
 

@@ -111,8 +111,8 @@ test("a sorted set is searched, and a member that was found is edited", async ()
 
 test("locks are listed with their holder, waiters and time left, and found by name", async () => {
   await page.getByRole("link", { name: "Locks" }).click();
-  await row(/^nightly-report \d{13} 2 \d+ min of 60 min \d{13}$/).waitFor();
-  await row(/^invoices:<img src=x>\\xff binary \d{13} 0 2 h of 2 h/).waitFor();
+  await row(/^nightly-report \d{13} 2 ?: \d{13} ?, \d{13} \d+ min of 60 min \d{13}$/).waitFor();
+  await row(/^invoices:<img src=x>\\xff binary \d{13} nobody 2 h of 2 h/).waitFor();
   await row(/^\d{13} worker:2 ?, worker:2:status 1 /).waitFor();
   await sees(page, "4 leases");
   await inspect(page, "locks");
@@ -133,7 +133,7 @@ test("leases are shown page by page", async () => {
   await page.getByRole("link", { name: "Locks" }).click();
   await sees(page, "3 leases");
   await page.getByRole("button", { name: "Next page" }).click();
-  await sees(page, /^1 lease$/);
+  await sees(page, "1 lease on this page");
   await page.getByRole("button", { name: "Previous page" }).click();
   await sees(page, "3 leases");
   await page.unrouteAll();
