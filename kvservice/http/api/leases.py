@@ -153,6 +153,6 @@ async def _add_waiters(call: Call, held: list[HeldLock]) -> None:
     """Name the leases that wait, unless the feature level of this shard or of shard 0 is too low."""
     wanted = [lock for lock in held if lock.waiting and call.machine.level >= LEVEL_8]
     commands = [[locks.WAITERS, from_json(lock.name), b"%d" % NAMES_MAX] for lock in wanted]
-    for lock, reply in zip(wanted, await call.session.run(commands) if wanted else [], strict=True):
+    for lock, reply in zip(wanted, await call.session.run([*commands]) if wanted else [], strict=True):
         if not isinstance(reply, ErrorReply):
             lock.waiters = list_of(reply)
