@@ -48,7 +48,8 @@ def _token(version: int, size: int = 13) -> str:
 ANY: Final = (
     "first flush hold_deadlines last ordered refused replace "
     "batch_id count delta force highest if_all_absent if_absent if_present keep_ttl keys_only offset persist rank "
-    "return_previous reverse stop with_attached with_previous with_values resume snapshot_index size_bytes log_index"
+    "return_previous reverse stop with_attached with_previous with_values resume snapshot_index size_bytes log_index "
+    "oldest_snapshot_index"
 )
 """Fields whose every value is right by itself."""
 BY_NAME: Final[dict[str, list[tuple[object, str]]]] = {
