@@ -284,7 +284,6 @@ class Entries:
             "redan.users": lambda: [b"REDAN.USERS", pick([b"ALWAYS", b"IFNEW"]), b"u", b"on nopass +@all"],
             "redan.backup.begin": lambda: [b"REDAN.BACKUP.BEGIN"],
             "redan.backup": lambda: [b"REDAN.BACKUP", b"target", pick([b"1", b"2"]), b"100", self._unique()],
-            "redan.backup.pruned": lambda: [b"REDAN.BACKUP.PRUNED", b"target", pick([b"1", b"2"])],
             "redan.restored": lambda: [b"REDAN.RESTORED"],
             "redan.expired": lambda: [b"REDAN.EXPIRED", *STRINGS],
             "redan.hexpired": lambda: [b"REDAN.HEXPIRED", pick([b"1", b"250"]), b"fields", *STRINGS],

@@ -116,6 +116,7 @@ def compared(seed):
         if seed == CLOCK_SEED and number % 25 == 10:
             commands = [words("REDAN.NEEDS.NEWER.VERSION.8 8"), words("REDAN.TIME.AHEAD 6000")]
             commands.append(words(f"REDAN.VOTER.MEMORY n1 {number} n2 1000"))
+            commands += map(words, ["REDAN.BACKUP target 1 100 1", "REDAN.BACKUP.PRUNED target 2"])
             users = running.machine.tables.of(UserTable)
             rules, required = users.rules.get(b"default", b""), Required().with_password(str(number)).encode()
             commands.append([b"REDAN.DEFAULT.USER", rules, b"on ~* +@all", users.required, required])
