@@ -54,7 +54,8 @@ def levels_by_event() -> dict[Event, list[str]]:
     source = "\n".join(path.read_text(encoding="utf-8") for path in sorted(SOURCE.rglob("*.py")))
     called = re.findall(r"\.(debug|info|warning|error)\(\s*Event\.([A-Z_]+)", source)
     listed = re.findall(r"\(Event\.([A-Z_]+), log\.(debug|info|warning|error)\)", source)
-    found = {*((name, level) for level, name in called), *listed}
+    urgent = re.findall(r'write_urgent\("(\w+)", "\w+", Event\.([A-Z_]+)', source)
+    found = {*((name, level) for level, name in called + urgent), *listed}
     return {
         event: [level for level in reversed(LEVELS) if (event.name, level) in found] or [ANY_LEVEL] for event in Event
     }

@@ -32,6 +32,8 @@ class State(Flag):
     SETTINGS = auto()
     SHARDS = auto()
     TIME = auto()
+    LIBRARIES = auto()
+    """Its step only makes a node look for the event of FUNCTION LOAD in the header of the entry."""
 
 
 def no_words(_args: Words) -> Words:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -10,7 +11,7 @@ from hashlib import sha256
 from importlib import import_module
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, TextIO, cast
 from urllib.request import Request, urlopen
 
 import grpc
@@ -20,7 +21,9 @@ import redis
 from kvservice.commands.base.declare import REFUSED
 from kvservice.grpc.audited_methods import AUDITED_METHODS
 from kvservice.node.commands.registry import TABLE
+from kvservice.observability import logs
 from kvservice.observability.log_limit import LINES_MAX
+from kvservice.observability.log_stream import LogStream
 from kvservice.protocol.auditing import MANY_KEYS
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
@@ -36,7 +39,7 @@ LIBRARY = "#!lua name=lib\nredis.register_function('wipe', function() return red
 MANY = [f"{{k}}{number}" for number in range(MANY_KEYS)]
 WRITES: dict[str, list[Any]] = {
     "ft.create": ["i", "SCHEMA", "a", "TAG"], "ft.alter": ["i", "SCHEMA", "ADD", "b", "TAG"],
-    "ft.aliasadd": ["a", "i"], "ft.aliasupdate": ["a", "i"], "ft.aliasdel": ["a"], "ft.dropindex": ["i", "DD"],
+    "ft.aliasadd": ["a", "i"], "ft.aliasupdate": ["a", "i"], "ft.aliasdel": ["a"], "ft.dropindex": ["i"],
     "function|load": [LIBRARY], "function|delete": ["lib"], "function|restore": [], "function|flush": [],
     "script|flush": [], "del": MANY, "unlink": MANY * 6, "swapdb": ["0", "1"], "flushdb": [], "flushall": [],
 }  # fmt: skip
@@ -227,17 +230,7 @@ def test_node_commands_and_typed_calls_leave_events_without_secrets(cluster: Clu
         imports.EndImport(migration_pb2.EndImportRequest(importer="i", request_id="e"), metadata=LOGIN)
     typed = "DeleteRange", "DEL", "LeaseRevoke", "BeginImport"
     assert [(line["command"], line["user"], line["index"] is not None) for line in found] == [
-        (name, "intern", name != "DEBUG")
-        for name in [
-            "ACL SETUSER",
-            "ACL DELUSER",
-            "CONFIG SET",
-            "DEBUG",
-            "DeleteRange",
-            "DEL",
-            "LeaseRevoke",
-            "BeginImport",
-        ]
+        (name, "intern", name != "DEBUG") for name in [*(it.upper().replace("|", " ") for it in NODE_COMMANDS), *typed]
     ]
     text = node.log_path.read_text()
     assert PASSWORD not in text
@@ -354,3 +347,23 @@ def test_flood_is_counted_and_hides_no_other_event(tmp_path: Path, form: str) ->
         written = sum(line["user"] == "default" for line in events_of(node))
         dropped = sum(line["count"] for line in map(json.loads, lines) if line.get("dropped") == "audit")
         assert (written + dropped, dropped > 0) == (10 * LINES_MAX, True)
+
+
+def test_events_that_nobody_reads_are_kept_before_other_lines_or_counted() -> None:
+    reading, writing = os.pipe()
+    stream = LogStream(writing)
+    logs.configure(node="n1", level="debug", form="json", stream=cast("TextIO", stream))
+    sent, lines = 4000, []
+    try:
+        while not stream.lines_dropped:
+            logs.Log("test").debug(logs.Event.KEYS_EXPIRED, text="x" * 1000)
+        for number in range(sent):
+            fields = {"command": "FLUSHALL", "user": f"u{number}", "address": "", "shard": 0, "index": number}
+            logs.log_audit({**fields, "arguments": "x" * 1000})
+        with open(reading) as pipe:
+            while not lines or lines[-1]["event"] != "log_lines_dropped":
+                lines.append(json.loads(pipe.readline()))
+    finally:
+        logs.configure(node="", level="warning", form="json")
+    written = sum(line["event"] == "audit" for line in lines)
+    assert (written > sent / 2, written + lines[-1]["audit_lines"]) == (True, sent)

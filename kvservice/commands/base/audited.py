@@ -7,6 +7,7 @@ Leaves to the caller: deciding which node writes the event (node/audit).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from functools import wraps
 from typing import Any
@@ -22,16 +23,19 @@ def audited(spec: CommandSpec) -> CommandSpec:
     """Return a spec whose function reports to the audit trail, if it is declared to."""
     if spec.audit is None or spec.audit.only_many_keys:
         return spec
-    wrap = _of_script if spec.is_script else _of_write if spec.is_data else _of_node_command
-    return replace(spec, run=wraps(spec.run)(wrap(spec)))
+    wrap: Callable[[Handler, CommandSpec], Handler] = (
+        _of_script if spec.is_script else _of_write if spec.is_data else _of_node_command
+    )
+    function = spec.run
+    return replace(spec, run=wraps(function)(wrap(function, spec)))
 
 
-def _of_write(spec: CommandSpec) -> Handler:
+def _of_write(function: Handler, _spec: CommandSpec) -> Handler:
     def run(ctx: Context, args: Args) -> Reply:
         tables, db = ctx.tables, ctx.db.index
         report, tables.on_audited = tables.on_audited, unaudited
         try:
-            reply = spec.run(ctx, args)
+            reply = function(ctx, args)
         finally:
             tables.on_audited = report
         report(args, reply, db, [args])
@@ -40,11 +44,11 @@ def _of_write(spec: CommandSpec) -> Handler:
     return run
 
 
-def _of_script(spec: CommandSpec) -> Handler:
+def _of_script(function: Handler, _spec: CommandSpec) -> Handler:
     """Such a function returns a ``Work`` (commands/scripting/scripts), and its ``settle`` returns the writes."""
 
     def run(ctx: Context, args: Args) -> Any:
-        work: Any = spec.run(ctx, args)
+        work: Any = function(ctx, args)
         settle = work.settle
 
         def settle_and_report(answer: object) -> tuple[Reply, list[Args]]:
@@ -59,14 +63,13 @@ def _of_script(spec: CommandSpec) -> Handler:
     return run
 
 
-def _of_node_command(spec: CommandSpec) -> Handler:
+def _of_node_command(function: Callable[[Any, Args], Reply | Pending], spec: CommandSpec) -> Handler:
     def run(call: Any, args: Args) -> Any:
         if not spec.is_audited(args):
-            return spec.run(call, args)
+            return function(call, args)
         change = call.node.audit.begin_command(call.session, spec, args)
-        reply: Reply | Pending
         try:
-            reply = spec.run(call, args)
+            reply = function(call, args)
         except Exception as error:
             change.end(error)
             raise

@@ -9,6 +9,7 @@ has refused it.
 from __future__ import annotations
 
 from collections.abc import Callable
+from copy import copy
 from functools import partial
 from typing import Final
 
@@ -19,6 +20,8 @@ from kvservice.node.audit import AuditTrail
 
 KEPT_SECONDS: Final = 10.0
 """How often a kept call is checked. It is dropped once it is answered and this node has caught up."""
+BEHIND_ENTRIES: Final = 100
+"""Under load, a follower that has caught up always has a few entries to apply."""
 KEPT_MAX: Final = 10_000
 """Beyond this, the oldest call counts as lost. Only a follower that applies nothing collects so many."""
 
@@ -41,13 +44,14 @@ class AuditedCalls:
         self._is_waiting = is_waiting
         self._call_later = call_later
 
-    def keep(self, call_id: int, call: Call) -> None:
+    def keep(self, call_id: int, waiting: PendingCall) -> None:
         """Keep a call if it has an audited command."""
+        call = waiting.call
         if not any(any(self.trail.audited_in(*each)) for each in zip(call.specs, call.commands, strict=True)):
             return
         if len(self.by_id) >= KEPT_MAX:
             self._lose(next(iter(self.by_id)))
-        self.by_id[call_id] = PendingCall(call, b"", 0.0)
+        self.by_id[call_id] = copy(waiting)
         self._after_index[call_id] = self._status.node.applied_index
         self._call_later(KEPT_SECONDS, partial(self._check, call_id))
 
@@ -73,7 +77,7 @@ class AuditedCalls:
 
     def _check(self, call_id: int) -> None:
         node = self._status.node
-        is_behind = node.leader_id is None or self._status.is_cut_off or node.applied_index < node.last_index - 100
+        is_behind = node.leader_id is None or self._status.is_cut_off or node.applied_index < node.last_index - BEHIND_ENTRIES
         if call_id in self._after_index and (is_behind or self._is_waiting(call_id)):
             self._call_later(KEPT_SECONDS, partial(self._check, call_id))
         else:
