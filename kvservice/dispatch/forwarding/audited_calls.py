@@ -77,7 +77,8 @@ class AuditedCalls:
 
     def _check(self, call_id: int) -> None:
         node = self._status.node
-        is_behind = node.leader_id is None or self._status.is_cut_off or node.applied_index < node.last_index - BEHIND_ENTRIES
+        is_behind = node.applied_index < node.last_index - BEHIND_ENTRIES
+        is_behind |= node.leader_id is None or self._status.is_cut_off
         if call_id in self._after_index and (is_behind or self._is_waiting(call_id)):
             self._call_later(KEPT_SECONDS, partial(self._check, call_id))
         else:
