@@ -10,18 +10,22 @@ moments or restore ids produce shards that refuse each other.
 
 from __future__ import annotations
 
+import asyncio
 import os
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from kvservice.backup.archive import Archive
 from kvservice.backup.catalog import Moment
-from kvservice.backup.data_directory import DataDirectory
+from kvservice.backup.data_directory import DataDirectory, is_data_directory
 from kvservice.backup.errors import UsageError
 from kvservice.backup.report import Report
 from kvservice.backup.shard_archive import ShardArchives
+from kvservice.backup.store import DirectoryStore
 from kvservice.backup.times import format_time
 from kvservice.state_machine.shard_plan import HOME
+
+NO_COMMON_INDEX: Final = "each shard has its own log, so one index cannot be restored on all shards; use --to-time"
 
 
 class Choice(NamedTuple):
@@ -44,6 +48,22 @@ class Part(NamedTuple):
     """None if the plan, if there is one, stays as it is."""
 
 
+async def parts_in(root: Archive, choice: Choice, path: Path, report: Report) -> list[Part]:
+    """Return what to restore from a target, or from a data directory in its place. Raises BackupError."""
+    source = Path(root.store.target)
+    if isinstance(root.store, DirectoryStore) and await asyncio.to_thread(is_data_directory, source):
+        return [part_of_directory(await asyncio.to_thread(DataDirectory, source), choice, path)]
+    await load_backup(root)
+    return await parts_of(root, choice, path, report)
+
+
+async def load_backup(archive: Archive) -> None:
+    """Load the catalog of a target. Raise UsageError if it is no backup."""
+    catalog = await archive.load()
+    if not catalog.cluster_id and not catalog.damage:
+        raise UsageError(f"{archive.store.target} holds no backup; name the target that `redan backup` was given")
+
+
 async def parts_of(root: Archive, choice: Choice, path: Path, report: Report) -> list[Part]:
     """Return what to restore from a loaded target; nothing if the chosen shard did not exist. Raises BackupError."""
     archives = ShardArchives(root)
@@ -57,7 +77,7 @@ async def parts_of(root: Archive, choice: Choice, path: Path, report: Report) ->
     if archives.is_only_root:
         return [Part(HOME, root, moment, path, os.urandom(16))] if choice.shard in (None, HOME) else []
     if moment is not None and not moment.is_time:
-        raise UsageError("each shard has its own log, so one index cannot be restored on all shards; use --to-time")
+        raise UsageError(NO_COMMON_INDEX)
     if (latest_ms := archives.latest_ms()) is None:
         raise UsageError(
             "the target holds no finished backup of all shards; --shard with --alone restores a single one"

@@ -4,11 +4,13 @@ Guarantees: arguments are validated before anything is read or written.
 Leaves to the caller: the work itself and its exit codes (cli/backup_runs, imported only when a command runs).
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import click
 
@@ -19,6 +21,9 @@ from kvservice.cli.ctl import OutputFormat, output_option
 from kvservice.cli.help_text import examples
 from kvservice.cli.options import PATH, duration_option, option
 from kvservice.settings.values import parse_member_name
+
+if TYPE_CHECKING:
+    from kvservice.backup.catalog import Moment
 
 Value = TypeVar("Value")
 
@@ -37,6 +42,15 @@ target_argument = click.argument(
     "target",
     help="A directory, or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and "
     "AWS_REGION or AWS_ENDPOINT_URL.",
+)
+to_index_option = partial(
+    option, "--to-index", type=click.IntRange(min=1), metavar="INDEX", help="Index of the last entry to restore."
+)
+to_time_option = partial(
+    option,
+    "--to-time",
+    metavar="TIME",
+    help="Point in time to restore: 2026-03-01T14:30:00Z, 14:30 (local time), '10m ago'.",
 )
 _KEEP = partial(
     option,
@@ -114,10 +128,8 @@ def backup(
     "--data-dir", type=PATH, required=True, metavar="DIR", envvar="REDAN_DATA_DIR", help="A new or empty directory."
 )
 @option("--name", metavar="NAME", default="n1", envvar="REDAN_NAME", help="Name of the node that will use it.")
-@option("--to-index", type=click.IntRange(min=1), metavar="INDEX", help="Index of the last entry to restore.")
-@option(
-    "--to-time", metavar="TIME", help="Point in time to restore: 2026-03-01T14:30:00Z, 14:30 (local time), '10m ago'."
-)
+@to_index_option()
+@to_time_option()
 @option("--if-empty", is_flag=True, help="Succeed without doing anything if DIR already holds a node's data.")
 @option(
     "--shard",
@@ -146,21 +158,16 @@ def restore(
     """Create the data directory of a new cluster from a backup or a copy of a data directory, by default in full."""
     if alone and (shard is None or restore_id):
         refuse("--alone needs --shard, and takes no --restore-id")
-    if to_index is not None and to_time is not None:
-        refuse("give --to-index or --to-time, not both")
+    moment = moment_of(to_index, to_time)
     name = _parsed("--name", parse_member_name, name)
-    from kvservice.backup.catalog import Moment
     from kvservice.backup.shard_restoring import Choice
     from kvservice.cli.backup_runs import restore_into, run
 
-    moment = None if to_index is None else Moment(to_index)
-    if to_time is not None:
-        moment = Moment(_time("--to-time", to_time), is_time=True)
-        if shard is not None and not alone and not is_absolute(to_time):
-            refuse(
-                f"--to-time {to_time!r} depends on when or where the command runs, and all shards need the same "
-                f"moment; give each of them {format_time(moment.value)}"
-            )
+    if moment and to_time is not None and shard is not None and not alone and not is_absolute(to_time):
+        refuse(
+            f"--to-time {to_time!r} depends on when or where the command runs, and all shards need the same "
+            f"moment; give each of them {format_time(moment.value)}"
+        )
     run(target, partial(restore_into, data_dir.expanduser(), name, Choice(moment, shard, alone, restore_id), if_empty))
 
 
@@ -203,6 +210,17 @@ def prune(target: str, keep: int) -> None:
     from kvservice.cli.backup_runs import prune_to, run
 
     run(target, partial(prune_to, keep))
+
+
+def moment_of(to_index: int | None, to_time: str | None) -> Moment | None:
+    """Return the restore point that --to-index or --to-time names."""
+    if to_index is not None and to_time is not None:
+        refuse("give --to-index or --to-time, not both")
+    from kvservice.backup.catalog import Moment
+
+    if to_time is not None:
+        return Moment(_time("--to-time", to_time), is_time=True)
+    return None if to_index is None else Moment(to_index)
 
 
 def _time(option: str, text: str) -> int:

@@ -23,12 +23,11 @@ from msgspec.structs import astuple
 
 from kvservice.backup.archive import Archive
 from kvservice.backup.catalog import Catalog
-from kvservice.backup.data_directory import DataDirectory, is_data_directory
 from kvservice.backup.errors import BackupError, DamageError, UsageError
 from kvservice.backup.report import Report, Unit, size_text
 from kvservice.backup.shard_archive import ShardArchives
-from kvservice.backup.shard_restoring import Choice, Part, newest_archive, part_of_directory, parts_of
-from kvservice.backup.store import DirectoryStore, open_store
+from kvservice.backup.shard_restoring import Choice, Part, load_backup, newest_archive, parts_in
+from kvservice.backup.store import open_store
 from kvservice.backup.times import format_time
 from kvservice.backup.verifying import verify
 from kvservice.cli.complaint import complain
@@ -155,12 +154,7 @@ async def restore_into(path: Path, name: str, choice: Choice, if_empty: bool, ar
         report.say(f"{path} holds the data of a node already; nothing was restored")
         return
     await asyncio.to_thread(require_empty, path, RealDisk())
-    source = Path(archive.store.target)
-    if isinstance(archive.store, DirectoryStore) and await asyncio.to_thread(is_data_directory, source):
-        parts = [part_of_directory(await asyncio.to_thread(DataDirectory, source), choice, path)]
-    else:
-        await _load(archive)
-        parts = await parts_of(archive, choice, path, report)
+    parts = await parts_in(archive, choice, path, report)
     # The node that starts on DIR next would find no data there, and would begin an empty cluster.
     if if_empty and len(parts) > 1:
         raise UsageError(
@@ -275,16 +269,9 @@ async def print_log(shard: int, first_index: int, since_ms: int, archive: Archiv
     _require_intact(archive, catalog.problems(), report)
 
 
-async def _load(archive: Archive) -> Catalog:
-    catalog = await archive.load()
-    if not catalog.cluster_id and not catalog.damage:
-        raise UsageError(f"{archive.store.target} holds no backup; name the target that `redan backup` was given")
-    return catalog
-
-
 async def _load_all(root: Archive) -> tuple[ShardArchives, list[tuple[int, Archive]]]:
     """Load a target; return also the number and the archive of each shard that has files in it."""
-    await _load(root)
+    await load_backup(root)
     archives = ShardArchives(root)
     others = (await archives.load_others()).items()
     return archives, [(0, root), *((shard[0], one) for shard, one in others)]

@@ -17,7 +17,7 @@ from kvservice.commands.base.declare import REFUSED
 from kvservice.commands.generic.keys import destination_database
 from kvservice.commands.internal import import_record
 from kvservice.commands.internal.import_record import BATCH, PACKED, failures_in, may_be_packed
-from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE, REPLAY
+from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE, REPLAY, STAGE
 from kvservice.commands.internal.shard_copies import HOLD as HOLD_PLAN
 from kvservice.commands.internal.transactions import composed
 from kvservice.documents import spelling
@@ -165,9 +165,16 @@ class MigrationService:
         return pb.HoldPlanResponse()
 
     async def import_piece(self, request: pb.ImportPieceRequest, context: CallContext) -> pb.ImportPieceResponse:
-        """REDAN.IMPORT.PIECE."""
+        """REDAN.IMPORT.PIECE or REDAN.IMPORT.STAGE."""
         flags = FIRST * request.first | LAST * request.last
-        expired, refusals = await self._store(request, context, PIECE, flags, request.record)
+        if not (staging := request.staging_key):
+            expired, refusals = await self._store(request, context, PIECE, flags, request.record)
+        elif len(staging) > TEXT_BYTES_MAX or request.importer or request.hold_deadlines:
+            raise InvalidField(
+                "staging_key", f"must be at most {TEXT_BYTES_MAX} bytes long, and excludes importer and hold_deadlines"
+            )
+        else:
+            expired, refusals = await self._store(request, context, STAGE, flags, request.record, staging)
         return pb.ImportPieceResponse(expired=expired, refusals=refusals)
 
     async def _store(
@@ -176,11 +183,11 @@ class MigrationService:
         context: CallContext,
         name: bytes,
         flags: int,
-        records: bytes,
+        *data: bytes,
     ) -> tuple[int, list[pb.Refusal]]:
         config = self._backend.config
         flags |= REPLACE * request.replace | HOLD * request.hold_deadlines
-        args = [name, b"%d" % flags, b"%d" % config.key_bytes_max, b"%d" % config.value_bytes_max, records]
+        args = [name, b"%d" % flags, b"%d" % config.key_bytes_max, b"%d" % config.value_bytes_max, *data]
         if request.importer:
             batch = _batch(request.importer, pb.ImportProgress(), 0, BATCH.growing, [args])
             [reply] = list_of(await self._backend.once(context, request, batch))

@@ -1,7 +1,7 @@
 """Progress output of an import or export: progress bars on a terminal, otherwise a periodic status line.
 
-Guarantees: standard output gets only the list of items that were not imported. Control characters in user data are
-escaped.
+Guarantees: standard output gets only the list of items that were not imported, or that a dry run would change. Control
+characters in user data are escaped.
 """
 
 from __future__ import annotations

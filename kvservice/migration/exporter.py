@@ -29,6 +29,7 @@ from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.rdb_reader import Refusal
 from kvservice.migration.rdb_writer import Format, RdbWriter, converted
+from kvservice.migration.selection import Selection
 from kvservice.migration.shard_targets import Layout, holding, layout_of
 from kvservice.migration.target import Target
 from kvservice.rdb.versions import REDIS_7_4, REDIS_8_8, VALKEY_9
@@ -53,9 +54,10 @@ def export(
     path: Path,
     chosen: Format,
     display: Display,
+    selection: Selection | None,
 ) -> int:
     """Write keys and libraries to a file; return how many were listed. Raise MigrationError, RedanError, OSError."""
-    writer = write_file(open_sources, open_target, path, chosen, display, display.refusal)
+    writer = write_file(open_sources, open_target, path, chosen, display, display.refusal, selection)
     moment = datetime.fromtimestamp(writer.stamp_ms / 1000, UTC)
     display.say(f"wrote {path} as of {moment:%F %T} UTC; keys: {writer.keys:,}, libraries: {writer.libraries}")
     if writer.version in LOADED_BY:
@@ -72,6 +74,7 @@ def write_file(
     chosen: Format,
     display: Display,
     report: Callable[[Refusal], None],
+    selection: Selection | None = None,
 ) -> RdbWriter:
     """Write the file of an export; return the writer, which knows its time and counts. Raise as ``export`` does."""
     handle, name = mkstemp(prefix=".redan-export-", dir=path.parent)
@@ -81,8 +84,10 @@ def write_file(
             def hold_plan(layout: Layout) -> None:
                 hold.enter_context(holding(hold.enter_context(open_target(*layout.nodes[HOME])), layout.plan))
 
-            begin = partial(RdbWriter, chosen=chosen, append=commands.write, report=report)
+            begin = partial(RdbWriter, chosen=chosen, append=commands.write, report=report, selection=selection)
             writer = asyncio.run(_write(open_sources(), hold_plan, name, begin, display))
+            if selection is not None:
+                selection.check("the cluster")
             file.write(writer.header)
             file.seek(0, os.SEEK_END)
             commands.seek(0)

@@ -29,7 +29,7 @@ OTHER_FORMATS: Final = {
     b"\xfd7zXZ": "it is compressed with xz; unpack it with unxz",
     b"BZh": "it is compressed with bzip2; unpack it with bunzip2",
     b"PK\x03\x04": "it is a zip archive; unpack it with unzip",
-    SNAPSHOT_MAGIC: "it is a snapshot of Redan, not a file of Redis; see `redan restore --help`",
+    SNAPSHOT_MAGIC: "it is a snapshot of Redan; name the data directory or the backup that holds it",
 }
 
 

@@ -1,4 +1,4 @@
-"""`redan import`: the steps of an import from files or from a running server.
+"""`redan import`: the steps of an import from files, from a backup or from a running server.
 
 Order: check the source → check or flush the cluster → load → print a summary. An import that replays commands has a
 record in the cluster meanwhile (state_machine/tables/imports).
@@ -10,9 +10,10 @@ cluster evicts count as not imported. So do those that the source evicts, unless
 
 from __future__ import annotations
 
+import pickle
 import signal
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -22,15 +23,19 @@ from typing import Final, NamedTuple
 from uuid import uuid4
 
 from kvservice.errors import ImportRefused
+from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.migration import indexes, memory_estimate, record
+from kvservice.migration.command_reader import Write
 from kvservice.migration.display import Display
+from kvservice.migration.dry_run import DryRun
 from kvservice.migration.errors import CannotResumeError, MigrationError
 from kvservice.migration.files import Files
 from kvservice.migration.following import Follower, following
 from kvservice.migration.loader import Loader
-from kvservice.migration.rdb_reader import Library, Refusal
+from kvservice.migration.rdb_reader import Library, Part, Refusal
 from kvservice.migration.record import Progress
 from kvservice.migration.scanner import Scanner
+from kvservice.migration.selection import HAS_COMMANDS, Selection
 from kvservice.migration.shard_targets import Layout, ShardLoader, holding
 from kvservice.migration.slot_checks import check_slots, missing_range
 from kvservice.migration.source import RefusedError, Source, naming
@@ -40,6 +45,7 @@ from kvservice.state_machine.shard_plan import HOME
 from kvservice.state_machine.tables.imports import SILENT_SECONDS_MAX
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
+from replication.feature_level import LEVEL_8
 
 NO_FOLLOWING: Final = (
     "a server can be followed only into one shard; stop its writers and pass --no-follow, or import before "
@@ -51,6 +57,7 @@ REPEAT_WITH_FLUSH: Final = (
     "the import is incomplete; repeat it with --flush, which first deletes all keys in the cluster. If the source "
     "may have lost its data, run `redan backup` before that"
 )
+REPEAT_RESTORE: Final = "the import is incomplete, but each key is whole or untouched; run the same command again"
 ENDED_BY_CLUSTER: Final = (
     f"the cluster ends an import of files that it has not heard from for {SILENT_SECONDS_MAX} s; unless another import "
     "has taken its place, repeat it with --flush"
@@ -88,6 +95,8 @@ class _Job:
     """Of the server that is followed."""
     progress: Progress = Progress("", "")  # noqa: RUF009 - immutable
     """With a position, the import resumes there."""
+    restores: bool = False
+    """Whether the source is a backup."""
     refused: int = 0
     evicted: int = 0
     lost: int = 0
@@ -111,17 +120,29 @@ class Importer:
     flushes: bool
     read_layout: Callable[[], Layout | None]
     open_target: Callable[[Sequence[str], str], Target]
+    selection: Selection | None = None
+    is_dry_run: bool = False
 
-    def from_files(self, paths: Sequence[Path]) -> int:
+    def from_backup(self, rdb_file: AbstractContextManager[Path]) -> int:
+        """Import the file that migration/from_backup makes. Raise OSError too."""
+        self._check_cluster(replays=False)  # a wrong endpoint or user should not show only after the backup was read
+        with rdb_file as path:
+            return self.from_files([path], restores=True)
+
+    def from_files(self, paths: Sequence[Path], *, restores: bool = False) -> int:
         """Import RDB files, append-only files or manifests. Raise OSError too."""
         with ExitStack() as stack:
             sources = [Files(path, stack) for path in paths]
             size_bytes = sum(files.size_bytes for files in sources)
             replays, needed_bytes = False, 0
             with self.display.bar("checking", size_bytes) as advance:
-                for part in (part for files in sources for part in files.read(advance)):
+                for part in (part for files in sources for part in self._selected(files.read(advance))):
                     replays |= isinstance(part, list)
                     needed_bytes += memory_estimate.bytes_of_part(part)
+            if self.selection is not None:
+                self.selection.check()
+            if replays and self.is_dry_run:
+                raise MigrationError(HAS_COMMANDS)
             cluster = self._check_cluster(replays=replays)
             layout, gap = cluster.layout, None
             if len(sources) > 1 or (replays and layout is not None and layout.has_several):
@@ -130,13 +151,18 @@ class Importer:
                 gap = missing_range(slots) if len(sources) > 1 else None
             # A replay begins with an empty cluster, so all that it can replace is the library of an earlier file.
             job = _Job(replays, self.replaces or (replays and len(sources) > 1), self.flushes, needed_bytes)
+            job.restores = restores
+            if self.is_dry_run:
+                with self.display.bar("comparing", size_bytes) as advance:
+                    parts = (part for files in sources for part in self._selected(files.read(advance)))
+                    return self._list_changes(cluster, job, parts)
             with self._loading(cluster, job) as loader, self.display.bar("importing", size_bytes) as advance:
                 if gap:
                     loader.add(Refusal(None, b"slots %d to %d" % (gap[0], gap[-1]), MISSING_FILE))
                 shared: set[Library | Refusal] = set()
                 has_indexes = False
                 for files in sources:
-                    for part in files.read(advance):
+                    for part in self._selected(files.read(advance)):
                         has_indexes = has_indexes or indexes.is_about_indexes(part)
                         if isinstance(part, Library) or (isinstance(part, Refusal) and part.database is None):
                             if part in shared:
@@ -181,7 +207,12 @@ class Importer:
                 job.flushes = True
             spools = job.flushes and any(self._content())
             spool = stack.enter_context(TemporaryFile(prefix="redan-import-")) if spools else None
-            parts = () if resumes else follower.first_copy(spool)
+            parts: Iterable[Part | list[Write]] = () if resumes else follower.first_copy(spool)
+            if self.selection is not None:
+                parts, job.needed_bytes = _spooled(self.selection.parts(parts), stack)
+                self.selection.check()
+            if self.is_dry_run:
+                return self._list_changes(cluster, job, (part for part in parts if not indexes.is_definition(part)))
             copier = indexes.IndexCopier(
                 source, self.target, self.display, obstacle=cluster.obstacle_to_indexes, replaces=job.replaces,
                 follows=follows, scans=isinstance(follower, Scanner),
@@ -203,7 +234,8 @@ class Importer:
                             copier.copy(loader)
                         _switch_on_signal(follower)
                         follower.follow(loader)
-                copier.copy(loader)
+                if self.selection is None:
+                    copier.copy(loader)
                 job.of_source = memory.evictions()
                 job.lost = memory.lost_keys
                 if job.lost:
@@ -220,6 +252,27 @@ class Importer:
             _end_records(targets)
             for target in targets.values():
                 record.release_deadlines(target)
+
+    def _selected(self, parts: Iterable[Part | list[Write]]) -> Iterable[Part | list[Write]]:
+        return parts if self.selection is None else self.selection.parts(parts)
+
+    def _list_changes(self, cluster: _Cluster, job: _Job, parts: Iterable[Part | list[Write]]) -> int:
+        """Do a dry run. It holds no plan, because that is a change too."""
+        with ExitStack() as stack:
+            targets = self._targets(cluster.layout, stack)
+            goal = bytes(SLOTS) if cluster.layout is None else cluster.layout.plan.goal
+            self._state_need(job, [record.state_of(target) for target in targets.values()])
+            databases = len(targets[HOME].key_counts())
+            run = DryRun(lambda key: targets[goal[slot_of(key)]], databases, self.display, replaces=self.replaces)
+            run.list_changes(parts)
+        return run.refused
+
+    def _state_need(self, job: _Job, states: Sequence[pb.GetImportResponse]) -> None:
+        keeps_keys = not (job.flushes or job.progress.position)
+        if warning := memory_estimate.warning_of(job.needed_bytes, states, keeps_keys=keeps_keys):
+            self.display.say(warning)
+        elif job.restores or self.selection is not None or self.is_dry_run:
+            self.display.say(f"the keys need about {memory_estimate.in_mib(job.needed_bytes)} of the cluster's memory")
 
     def _cluster(self, *, frees_memory: bool) -> _Cluster:
         state = record.state_of(self.target)
@@ -265,13 +318,20 @@ class Importer:
         started_s, layout = monotonic(), cluster.layout
         importer = uuid4().hex if job.replays else ""
         incomplete = REPEAT_WITH_FLUSH if job.replays else "the import is incomplete; repeat it with --replace"
+        if job.restores:
+            incomplete = REPEAT_RESTORE
         with ExitStack() as hold:
             targets = self._hold(layout, hold)
             for target in targets.values() if importer and not job.address else ():
                 hold.enter_context(record.renewing(target, importer))
             evicted_before = self._prepare(cluster, job, targets, importer)
-            load = partial(Loader, report=self.display.refusal, replaces=job.replaces, importer=importer)
-            loaders = {number: load(target) for number, target in targets.items()}
+            load = partial(
+                Loader, report=self.display.refusal, replaces=job.replaces, importer=importer, restores=job.restores
+            )
+            loaders = {
+                number: load(target, stages=not importer and record.state_of(target).feature_level >= LEVEL_8)
+                for number, target in targets.items()
+            }
             loader = ShardLoader(loaders, layout.plan.goal) if layout and layout.has_several else loaders[HOME]
             if job.progress.position and cluster.running is not None:
                 loaders[HOME].recorded, loaders[HOME].refused = job.progress, cluster.running.refused
@@ -296,10 +356,13 @@ class Importer:
             except (RedanError, MigrationError):
                 self.display.say(incomplete)
                 raise
+        others = f"libraries: {loader.libraries}, commands: {loader.commands:,}"
+        if job.restores:
+            others = f"kept because they exist: {loader.kept:,}"
         self._conclude(
             job,
-            f"done in {monotonic() - started_s:.1f} s; keys: {loader.keys:,}, libraries: {loader.libraries}, commands: "
-            f"{loader.commands:,}, already expired: {loader.expired:,}, not imported: {job.missing:,}",
+            f"done in {monotonic() - started_s:.1f} s; keys: {loader.keys:,}, {others}, already expired: "
+            f"{loader.expired:,}, not imported: {job.missing:,}",
         )
         if job.evicted:
             self._conclude(
@@ -315,9 +378,7 @@ class Importer:
     def _prepare(self, cluster: _Cluster, job: _Job, targets: dict[int, Target], importer: str) -> int:
         """Warn, flush, and begin the record of ``importer``. Return the sum of the eviction counters before that."""
         states = [record.state_of(target) for target in targets.values()]
-        keeps_keys = not (job.flushes or job.progress.position)
-        if warning := memory_estimate.warning_of(job.needed_bytes, states, keeps_keys=keeps_keys):
-            self.display.say(warning)
+        self._state_need(job, states)
         if importer:
             for _number, target in sorted(targets.items()):
                 record.begin(target, importer, job.address, job.progress, flushes=job.flushes)
@@ -355,11 +416,27 @@ class Importer:
 
     def _hold(self, layout: Layout | None, stack: ExitStack) -> dict[int, Target]:
         """Keep the slots where they are until ``stack`` closes; return a client for each shard."""
+        targets = self._targets(layout, stack)
+        if layout is not None:
+            stack.enter_context(holding(targets[HOME], layout.plan))
+        return targets
+
+    def _targets(self, layout: Layout | None, stack: ExitStack) -> dict[int, Target]:
         if layout is None:
             return {HOME: self.target}
-        targets = {number: stack.enter_context(self.open_target(*nodes)) for number, nodes in layout.nodes.items()}
-        stack.enter_context(holding(targets[HOME], layout.plan))
-        return targets
+        return {number: stack.enter_context(self.open_target(*nodes)) for number, nodes in layout.nodes.items()}
+
+
+def _spooled(parts: Iterable[Part], stack: ExitStack) -> tuple[Iterator[Part], int]:
+    """Read parts to their end, into a temporary file; return them again, and the memory that they need."""
+    file = stack.enter_context(TemporaryFile(prefix="redan-import-"))  # noqa: SIM115 - the stack closes it
+    count = needed_bytes = 0
+    for part in parts:
+        pickle.dump(part, file)
+        count += 1
+        needed_bytes += memory_estimate.bytes_of_part(part)
+    file.seek(0)
+    return (pickle.load(file) for _ in range(count)), needed_bytes  # only this process has written the file
 
 
 def _end_records(targets: dict[int, Target], importer: str = "") -> None:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import cached_property
-from itertools import chain, groupby
+from itertools import chain, count, groupby
 from operator import itemgetter
 from time import time_ns
 from typing import Any, Final
@@ -22,7 +22,9 @@ from uuid import uuid4
 
 from kvservice import errors
 from kvservice.commands.generic.dump import payload_of
+from kvservice.commands.internal.importing import EXISTS
 from kvservice.commands.scripting.shebang import library_name
+from kvservice.keyspace.slots import slot_of
 from kvservice.migration.command_reader import Write
 from kvservice.migration.rdb_reader import BATCH_BYTES, BATCH_KEYS, Keys, Library, Part, Piece, Refusal
 from kvservice.migration.record import Progress
@@ -47,15 +49,30 @@ NEWER_WEIGHT, NEWER_BYTES_MIN = 4, 512
 """A node takes 30 µs for a small hash with deadlines, so such keys count as larger, to keep a batch at about 15 ms.
 So do documents, which it has to parse."""
 NO_RESULTS: Final = "they have run, but the reply that lists those that failed was lost; check with --verify"
+CANNOT_STAGE: Final = (
+    "a large collection, which a cluster below feature level 8 cannot store in one step; finish the upgrade first"
+)
 
 
 class Loader:
     """Loads the data of one import. Its methods raise RedanError if the cluster stops accepting data."""
 
     def __init__(
-        self, target: Target, report: Callable[[Refusal], None], *, replaces: bool, importer: str = ""
+        self,
+        target: Target,
+        report: Callable[[Refusal], None],
+        *,
+        replaces: bool,
+        importer: str = "",
+        stages: bool = False,
+        restores: bool = False,
     ) -> None:
         # importer: the id in the cluster's record; empty if the import has no record.
+        # stages: whether large collections go through a staging key (commands/internal/importing).
+        # restores: whether the keys return to a cluster in use, where it is normal that some of them exist.
+        self._stages = stages
+        self._restores = restores
+        self._staging_key = b""
         self._target = target
         self._report = report
         self._replaces = replaces
@@ -73,7 +90,7 @@ class Loader:
         """Where the cluster is once it has all that was added."""
         self.recorded = NOWHERE
         """What the cluster's record holds."""
-        self.keys = self.libraries = self.commands = self.expired = self.refused = 0
+        self.keys = self.libraries = self.commands = self.expired = self.kept = self.refused = 0
 
     @cached_property
     def databases(self) -> int:
@@ -135,18 +152,21 @@ class Loader:
         """Count and return how many keys the cluster has left out."""
         self.expired += response.expired
         for refusal in response.refusals:
-            self._refuse(refusal)
+            if self._restores and refusal.reason == EXISTS:
+                self.kept += 1
+            else:
+                self._refuse(refusal)
         return response.expired + len(response.refusals)
 
     # -- keys ---------------------------------------------------------------------------------------------------------
 
     def _add_keys(self, keys: Keys) -> None:
         if (batch := self._open.pop(keys.database, None)) is not None:
-            count, size = batch.key_count + keys.key_count, batch.expanded_bytes + keys.expanded_bytes
-            if count > BATCH_KEYS or size > BATCH_BYTES:
+            total, size = batch.key_count + keys.key_count, batch.expanded_bytes + keys.expanded_bytes
+            if total > BATCH_KEYS or size > BATCH_BYTES:
                 self._send_keys(batch)
             else:
-                keys = Keys(keys.database, batch.records + keys.records, count, size)
+                keys = Keys(keys.database, batch.records + keys.records, total, size)
         if keys.expanded_bytes > BATCH_BYTES:
             self._send_keys(keys)
         else:
@@ -167,6 +187,9 @@ class Loader:
         try:
             self.keys += keys.key_count - self._count(future.result())
         except RedanError as error:
+            if error.reason == "REPLY_NOT_KEPT":
+                self._refuse(Refusal(None, b"%d keys" % keys.key_count, NO_RESULTS))
+                return
             reason = _reason_of(error)
             # With these limits no value is decoded.
             for _expiry_ms, key, _body in keys_in(keys.records, keys.key_count, -1, 0)[1]:
@@ -175,9 +198,15 @@ class Loader:
     def _send_piece(self, piece: Piece) -> None:
         if self._skips_pieces and not piece.is_first:
             return
+        if self._restores and not self._stages:
+            self._refuse(Refusal(piece.database, piece.key, CANNOT_STAGE))
+            self._skips_pieces = True
+            return
+        if self._stages and piece.is_first:
+            self._staging_key = _staging_key_for(piece.key)
         request = pb.ImportPieceRequest(
             database=piece.database, record=piece.record, first=piece.is_first, last=piece.is_last,
-            request_id=uuid4().hex, **self._options,
+            staging_key=self._staging_key, request_id=uuid4().hex, **self._options,
         )  # fmt: skip
         self.recorded = NOWHERE
         try:
@@ -185,8 +214,8 @@ class Loader:
         except RedanError as error:
             self._refuse(Refusal(piece.database, piece.key, _reason_of(error)))
             self._skips_pieces = True
-            if not piece.is_first:
-                # Do not leave a partly imported collection behind.
+            if not (piece.is_first or self._stages):
+                # Do not leave a partly imported collection behind. A staging key expires.
                 self._run([Write(piece.database, [b"UNLINK", piece.key])])
         self.keys += piece.is_last and not self._skips_pieces
 
@@ -270,6 +299,13 @@ class Loader:
         keys = args[1::2] if args[0] in (b"MSET", b"MSETNX") else [b"".join(args[1:2])]
         refusals = [pb.Refusal(database=database, key=key, reason=f"{name}: {reason}") for key in keys]
         return pb.ReplayResponse(refusals=refusals, failed=1)
+
+
+def _staging_key_for(key: bytes) -> bytes:
+    """Return a new name in the slot of a key. The key's own tag may be too long, or impossible to write in braces."""
+    slot = slot_of(key)
+    tag = next(number for number in count() if slot_of(b"%d" % number) == slot)
+    return b"redan-import:{%d}:%b" % (tag, uuid4().hex.encode())
 
 
 def _reason_of(error: RedanError) -> str:

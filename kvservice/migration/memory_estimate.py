@@ -7,6 +7,7 @@ from typing import Final
 
 from kvservice.migration.command_reader import Write
 from kvservice.migration.rdb_reader import Keys, Part, Piece
+from kvservice.rdb.footprint import bytes_of_records
 from redan.migration.v1 import migration_pb2 as pb
 
 REDIS_FACTOR: Final = 1.1
@@ -19,6 +20,10 @@ NOT_DATA: Final = (
 MIB: Final = 1024 * 1024
 TREE_BYTES: Final = MIB // 2
 """The fixed part of the table, which counts at most as much again as the first keys."""
+PROCESS_BYTES: Final = 100 * MIB
+"""The program, and a batch of log entries."""
+SNAPSHOT_FACTOR: Final = 1.5
+"""Between that of long strings and that of large collections with short elements."""
 
 
 def bytes_of_server(fields: dict[str, str]) -> int:
@@ -33,7 +38,17 @@ def bytes_of_part(part: Part | list[Write]) -> int:
     """Estimate the need of a part of a file. Commands count nothing, because later ones may undo them."""
     if isinstance(part, Keys):
         return part.expanded_bytes + KEY_BYTES * part.key_count
-    return len(part.record) if isinstance(part, Piece) else 0
+    return bytes_of_records(part.record, string_bytes_max=0) if isinstance(part, Piece) else 0
+
+
+def bytes_of_snapshot(keys: int, size_bytes: int) -> int:
+    """Estimate the need of a process that loads a snapshot of Redan, from its size without compression."""
+    return PROCESS_BYTES + int(SNAPSHOT_FACTOR * size_bytes) + KEY_BYTES * keys
+
+
+def in_mib(size_bytes: int) -> str:
+    """Format a size."""
+    return f"{size_bytes / MIB:,.1f} MiB"
 
 
 def warning_of(needed_bytes: int, states: Sequence[pb.GetImportResponse], *, keeps_keys: bool) -> str | None:
@@ -44,6 +59,6 @@ def warning_of(needed_bytes: int, states: Sequence[pb.GetImportResponse], *, kee
         return None
     outcome = "keys will be evicted" if any(state.evicts for state in states) else "the import will fail"
     return (
-        f"warning: the data needs about {needed_bytes / MIB:,.1f} MiB here, and maxmemory leaves room for "
-        f"{room_bytes / MIB:,.1f} MiB; raise it, or {outcome}"
+        f"warning: the data needs about {in_mib(needed_bytes)} here, and maxmemory leaves room for "
+        f"{in_mib(room_bytes)}; raise it, or {outcome}"
     )

@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from kvservice.commands.generic.dump import crc64
 from kvservice.migration.buffer import Buffer
@@ -82,9 +82,12 @@ class Refusal(NamedTuple):
     reason: str
     is_definition: bool = False
     """Whether it is the definition of an index, which a running server can be asked for."""
+    is_of_module: bool = False
+    """Whether it is state of a module that belongs to no key, such as an index."""
 
 
 Part = Keys | Piece | Library | Refusal
+Group = TypeVar("Group")
 
 MEMBER_EXPIRY: Final = b"keydb-subexpire-key"
 """KeyDB writes this auxiliary field after a key, for each member that EXPIREMEMBER has given a time."""
@@ -199,7 +202,7 @@ class RdbReader:
         elif mark == rdb.FUNCTIONS:
             yield Library(self._string())
         elif mark == rdb.MODULE_STATE:
-            yield from self._module_state()
+            yield from (refusal._replace(is_of_module=True) for refusal in self._module_state())
         elif mark == rdb.AUXILIARY:
             name, value = self._string(), self._string()
             if name == b"repl-stream-db" and re.fullmatch(rb"\d{1,9}", value):
@@ -357,6 +360,22 @@ class RdbReader:
         if tag not in skips:
             raise BadPayload
         self._take(skips[tag])
+
+
+def split_keys(keys: Keys, group_of: Callable[[bytes], Group]) -> Iterator[tuple[Group, Keys]]:
+    """Split a batch into one for each group of its keys."""
+    records, at = keys.records, 0
+    found: dict[Group, list[bytes]] = {}
+    while at < len(records):
+        (_expiry_ms, rdb_type, name), first = rdb.head_at(records, at)
+        end = rdb.VALUES[rdb_type](records, first) if keys.key_count > 1 else len(records)
+        found.setdefault(group_of(name), []).append(records[at:end])
+        at = end
+    for group, parts in found.items():
+        content = b"".join(parts)
+        # Compression may hide nearly all of a batch's size in any one of its keys.
+        expanded_bytes = keys.expanded_bytes - (len(records) - len(content))
+        yield group, keys._replace(records=content, key_count=len(parts), expanded_bytes=expanded_bytes)
 
 
 def _last_key(last: Keys | bytes) -> bytes:

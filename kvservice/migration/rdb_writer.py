@@ -6,8 +6,8 @@ of version 10 that is followed by HPEXPIREAT commands.
 A snapshot is ordered by slot, so the file may select the same database many times, which Redis accepts.
 
 Guarantees: the file has the function libraries, and the keys and fields that were unexpired at the snapshot's time,
-each with its deadline. Indexes are reported, and so is a stream that loses anything. Memory use is one chunk plus the
-largest collection, whose length must be written before its elements.
+each with its deadline. Indexes are reported, and so is a stream that loses anything. With a selection, it has only
+those keys. Memory use is one chunk plus the largest collection, whose length must be written before its elements.
 Leaves to the caller: writing ``header`` again at the end, because the version is known only then.
 """
 
@@ -28,6 +28,7 @@ from kvservice.commands.scripting.shebang import library_name
 from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
 from kvservice.keyspace.values import STRING_TYPES, text_of
 from kvservice.migration.rdb_reader import Refusal
+from kvservice.migration.selection import Selection
 from kvservice.protocol.encoding import encode_command
 from kvservice.rdb import file as rdb
 from kvservice.rdb.collections import body_pieces, packed_body
@@ -70,9 +71,15 @@ class RdbWriter:
     """Produces the bytes of one file."""
 
     def __init__(
-        self, stamp_ms: int, chosen: Format, append: Callable[[bytes], object], report: Callable[[Refusal], None]
+        self,
+        stamp_ms: int,
+        chosen: Format,
+        append: Callable[[bytes], object],
+        report: Callable[[Refusal], None],
+        selection: Selection | None = None,
     ) -> None:
         # append: receives the commands that follow the RDB part of an append-only file.
+        self._selection = selection
         self._format = chosen
         self._append = append
         self._report = report
@@ -121,7 +128,7 @@ class RdbWriter:
                 if self._last is not None:
                     self._write_key(*self._last)
                 self._last = database, key, expiry_ms, value
-        for code, record in records:
+        for code, record in records if self._selection is None else ():
             if code == TABLE_FORMATS[IndexTable].code:
                 self.reported += 1
                 self._report(Refusal(None, record[0], NO_INDEXES))
@@ -154,6 +161,8 @@ class RdbWriter:
             value.remove_due(self.stamp_ms, len(value))
             if not len(value):
                 return
+        if self._selection is not None and not self._selection.takes(database, key):
+            return
         self._database = database
         self.keys += 1
         if type(value) in STRING_TYPES:

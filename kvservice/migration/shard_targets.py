@@ -21,10 +21,9 @@ from kvservice.keyspace.slots import NO_SLOT, slot_of
 from kvservice.migration.command_reader import Write
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.loader import Loader
-from kvservice.migration.rdb_reader import Keys, Library, Part, Piece
+from kvservice.migration.rdb_reader import Keys, Library, Part, Piece, split_keys
 from kvservice.migration.slot_checks import slot_of_write
 from kvservice.migration.target import Target
-from kvservice.rdb import file as rdb
 from kvservice.state_machine.shard_plan import HOME, Plan
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError
@@ -137,6 +136,7 @@ class ShardLoader:
 
     keys = property(lambda self: sum(loader.keys for loader in self._loaders.values()))
     expired = property(lambda self: sum(loader.expired for loader in self._loaders.values()))
+    kept = property(lambda self: sum(loader.kept for loader in self._loaders.values()))
     refused = property(lambda self: sum(loader.refused for loader in self._loaders.values()))
     libraries = property(lambda self: min(loader.libraries for loader in self._loaders.values()))
     commands = property(lambda self: sum(loader.commands for loader in self._loaders.values()))
@@ -145,7 +145,7 @@ class ShardLoader:
         """Send a part to the shards that it belongs to."""
         match part:
             case Keys():
-                for number, keys in by_owner(part, self._goal):
+                for number, keys in split_keys(part, lambda key: self._goal[slot_of(key)]):
                     self._loaders[number].add(keys)
             case Piece():
                 self._loaders[self._goal[slot_of(part.key)]].add(part)
@@ -169,19 +169,3 @@ class ShardLoader:
         """Wait for the batches in flight, and send no more."""
         for loader in self._loaders.values():
             loader.close()
-
-
-def by_owner(keys: Keys, goal: bytes) -> Iterator[tuple[int, Keys]]:
-    """Split a batch of keys into one for each shard."""
-    records, at = keys.records, 0
-    found: dict[int, list[bytes]] = {}
-    while at < len(records):
-        (_expiry_ms, rdb_type, name), first = rdb.head_at(records, at)
-        end = rdb.VALUES[rdb_type](records, first)
-        found.setdefault(goal[slot_of(name)], []).append(records[at:end])
-        at = end
-    for number, parts in found.items():
-        content = b"".join(parts)
-        # Compression may hide nearly all of a batch's size in any one of its keys.
-        expanded_bytes = keys.expanded_bytes - (len(records) - len(content))
-        yield number, keys._replace(records=content, key_count=len(parts), expanded_bytes=expanded_bytes)

@@ -19,6 +19,7 @@ from kvservice.grpc.pinned_client import PinnedClient
 from redan.migration.v1.migration_pb2_grpc import MigrationServiceStub
 from redan_client.calls import Call
 from redan_client.errors import RedanError, RequestError, error_of_failure
+from redan_client.requests import Requests
 from redan_client.routes import Routes
 from redan_client.stubs import kv_pb2
 
@@ -60,6 +61,14 @@ class Target(PinnedClient):
     def index_names(self) -> list[bytes]:
         """Return the names of the indexes. Raise RedanError."""
         return [name.encode() if isinstance(name, str) else name for name in self.execute("FT._LIST")]
+
+    def existing(self, database: int, keys: Sequence[bytes]) -> list[bool]:
+        """Return whether each key exists. Raise RedanError."""
+        pipeline = self.pipeline(read_mode="linearizable")
+        pipeline._requests = Requests(database, request_ids=False)  # a client has only one database
+        for key in keys:
+            pipeline.exists(key)
+        return [*map(bool, pipeline.execute())]
 
     def key_counts(self) -> list[int]:
         """Return how many keys each database has. Raise RedanError."""

@@ -31,6 +31,7 @@ from kvservice.migration.indexes import index_differences
 from kvservice.migration.key_reader import KeyReader, key_counts, parts_of
 from kvservice.migration.rdb_reader import Part, Refusal
 from kvservice.migration.rdb_writer import Format
+from kvservice.migration.selection import Selection
 from kvservice.migration.shard_targets import read_layout
 from kvservice.migration.source import Source, change_count, naming
 from kvservice.migration.source_memory import SourceMemory, watching
@@ -60,13 +61,14 @@ def verify(
     open_sources: Callable[[], ShardSources],
     open_target: Callable[[Sequence[str], str], Target],
     display: Display,
+    selection: Selection | None,
 ) -> int:
     """Compare, and return how many items were listed. Raise MigrationError, RedanError, OSError."""
     read_layout(open_sources)  # a wrong endpoint should not show only after the source was read
     try:
         with (
             TemporaryDirectory(prefix="redan-verify-") as name,
-            closing(_Comparison(Path(name), display)) as comparison,
+            closing(_Comparison(Path(name), display, selection)) as comparison,
             ExitStack() as stack,
         ):
             if isinstance(source, Source):
@@ -75,6 +77,8 @@ def verify(
                     comparison.read_server(source, memory)
             else:
                 comparison.read_files(SOURCE, source, "reading the source")
+            if selection is not None:
+                selection.check()
             path = Path(name, "cluster.rdb")
             # This format loses nothing. What the export reports is advice for loading the file into Redis.
             stamp_ms = write_file(open_sources, open_target, path, Format.REDIS, display, lambda _: None).stamp_ms
@@ -82,7 +86,8 @@ def verify(
             if not isinstance(source, Source):
                 return comparison.report(stamp_ms, [])
             with naming(source):
-                comparison.compare_indexes(source, target)
+                if selection is None:
+                    comparison.compare_indexes(source, target)
                 comparison.warn_of_writes(source)
             return comparison.report(stamp_ms, memory.evictions())
     except sqlite3.Error as error:
@@ -92,7 +97,8 @@ def verify(
 class _Comparison:
     """The summaries of both sides."""
 
-    def __init__(self, folder: Path, display: Display) -> None:
+    def __init__(self, folder: Path, display: Display, selection: Selection | None) -> None:
+        self._selection = selection
         self._display = display
         self._table = sqlite3.connect(folder / "summaries.db")
         self._table.execute("PRAGMA journal_mode = OFF")
@@ -132,7 +138,7 @@ class _Comparison:
     def _store(self, side: int, parts: Iterable[Part]) -> None:
         summarizer = Summarizer()
         insert = f"INSERT INTO summaries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, {side})"
-        for part in parts:
+        for part in parts if self._selection is None else self._selection.parts(parts):
             if isinstance(part, Refusal):
                 self._unreadable.add((part.database, part.key))
                 self._display.refusal(part)

@@ -6,6 +6,7 @@ less the scripts that were killed, which the record counts as refused.
 The other clients start once the import has begun, because it needs an empty cluster.
 
 Guarantees: a batch that is lost, repeated or finds its key expired raises `RuleBroken`, and so does a foreign write.
+So does a list of a `Restorer` that is visible before its last piece, or mixed with another write.
 """
 
 from __future__ import annotations
@@ -15,8 +16,11 @@ from typing import Final, cast
 
 from kvservice.commands.internal import import_record
 from kvservice.commands.internal.import_record import BATCH, PACKED
+from kvservice.commands.internal.importing import FIRST, LAST, REPLACE, STAGE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import OK, ErrorReply, Reply
+from kvservice.rdb.strings import encoded_length, encoded_string
+from kvservice.rdb.values import LIST
 from kvservice.simulation.clients import Client, Plan
 from kvservice.simulation.ledger import OpenOperation
 from kvservice.simulation.rules import RuleBroken
@@ -24,6 +28,7 @@ from kvservice.simulation.rules import RuleBroken
 RULE: Final = "import"
 BATCHES: Final = 60
 COUNTER: Final = b"imported:count"
+ELEMENTS: Final = b"first", b"second", b"third"
 
 Steps = Generator[list[bytes], Reply, None]
 """Yields commands and gets their replies."""
@@ -108,3 +113,33 @@ def _resumed(steps: Steps, reply: Reply) -> list[bytes] | None:
         return steps.send(reply)
     except StopIteration:
         return None
+
+
+class Restorer(Importer):
+    """Imports lists in pieces, each under a new key, and sometimes writes that key in between or gives up."""
+
+    stored = 0
+
+    def _life(self) -> Steps:
+        self._lives += 1
+        key, flags = b"restored:%d" % self._lives, self._random.choice((0, REPLACE))
+        expected: list[bytes] = []
+        for number, element in enumerate(ELEMENTS):
+            if self._random.random() < 0.15:
+                if not isinstance((yield [b"RPUSH", key, b"other"]), int):
+                    return
+                expected.append(b"other")
+            is_last = element is ELEMENTS[-1]
+            record = bytes((LIST,)) + encoded_string(key) + encoded_length(1) + encoded_string(element)
+            options = b"%d" % (flags | FIRST * (not number) | LAST * is_last)
+            if not isinstance(reply := (yield [STAGE, options, b"99", b"99", record, b"{%b}" % key]), list):
+                return
+            if is_last and not reply[1]:
+                if expected and not flags:
+                    raise RuleBroken(RULE, f"{key!r} was overwritten without REPLACE")
+                expected = [*ELEMENTS]
+                self.stored += 1
+            if isinstance(found := (yield [b"LRANGE", key, b"0", b"-1"]), list) and found != expected:
+                raise RuleBroken(RULE, f"{key!r} is {found!r} after piece {number}, and not {expected!r}")
+            if reply[1] or self._random.random() < 0.1:
+                return

@@ -93,7 +93,13 @@ async def free_keys(machine: Machine, scheduler: Scheduler = EVENT_LOOP) -> None
         await scheduler.sleep(0)
 
 
-async def load_file(path: Path, disk: Disk, machine: Machine, scheduler: Scheduler = EVENT_LOOP) -> SnapshotMeta:
+async def load_file(
+    path: Path,
+    disk: Disk,
+    machine: Machine,
+    scheduler: Scheduler = EVENT_LOOP,
+    on_progress: Callable[[int], None] = lambda _keys: None,
+) -> SnapshotMeta:
     """Load one snapshot into an empty machine: keys, deduplicated replies, configuration and log position.
 
     Raises Damaged, DataDirIncompatible.
@@ -113,6 +119,7 @@ async def load_file(path: Path, disk: Disk, machine: Machine, scheduler: Schedul
                 if now - shown > PROGRESS_SECONDS:
                     shown = now
                     log.info(Event.REPLAY_PROGRESS, snapshot=path.name, keys=_keys(machine))
+                    on_progress(_keys(machine))
             assert reader.footer is not None, "chunks end with the footer or with an error"
             loader.check(reader.footer.item_count, reader.footer.digest)
         except SnapshotDataTooNew as error:

@@ -4,7 +4,7 @@ import pytest
 
 from kvservice.keyspace.database import Clock
 from kvservice.simulation.conditions import Conditions
-from kvservice.simulation.importers import RULE
+from kvservice.simulation.importers import RULE, Restorer
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.world import World
 from replication.feature_level import NEWEST_LEVEL
@@ -30,3 +30,10 @@ def test_simulator_detects_key_that_expires_during_import(monkeypatch: pytest.Mo
     monkeypatch.setattr(Clock, "is_due", lambda clock, expiry_ms: expiry_ms <= clock.now_ms)
     with pytest.raises(RuleBroken, match=f"^{RULE}:"):
         World(1, IMPORTING).run(1.0)
+
+
+@pytest.mark.slow
+def test_collection_that_is_imported_in_pieces_appears_whole_under_simulated_faults() -> None:
+    world = World(3, IMPORTING._replace(imports=False, restores=True, fault_seconds=10))
+    world.run(1.0)
+    assert any(isinstance(client, Restorer) and client.stored for client in world.clients)

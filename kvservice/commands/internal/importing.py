@@ -4,6 +4,10 @@ In the log: REDAN.IMPORT.KEYS and REDAN.IMPORT.PIECE <flags> <key_bytes_max> <va
 answer [number of expired keys, [[key, reason], …]]; and REDAN.IMPORT.RELEASE <slot>. The limits are arguments because
 nodes may have different settings.
 
+REDAN.IMPORT.STAGE has the arguments of PIECE and then the name of a staging key, in the same slot. It collects the
+pieces there, and the last one moves the collection to its key. So no client sees a part of it, a client's write to the
+key is not mixed with it, and an interrupted import leaves only the staging key, which expires. It needs level 8.
+
 REDAN.IMPORT.REPLAY and its variant .GROWING have the arguments of a REDAN.EXEC, and take its place once the cluster is
 prepared for shards. Each command inside must be within one owned slot, but they need not all be in the same.
 
@@ -50,7 +54,7 @@ from kvservice.rdb import expiring_hashes
 from kvservice.rdb.collections import CLASSES, HASHTABLE, LARGE, collection_of, node_limits
 from kvservice.rdb.compiled import Storing
 from kvservice.rdb.documents import is_document, read_document
-from kvservice.rdb.file import head_at, keys_in, string_bytes
+from kvservice.rdb.file import Key, head_at, keys_in, string_bytes
 from kvservice.rdb.footprint import bytes_of_records
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.streams import extend_stream
@@ -66,9 +70,11 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import Collection, ExpiringHash, Set, Stream
+from replication.feature_level import LEVEL_8
 
 KEYS: Final = b"REDAN.IMPORT.KEYS"
 PIECE: Final = b"REDAN.IMPORT.PIECE"
+STAGE: Final = b"REDAN.IMPORT.STAGE"
 RELEASE: Final = b"REDAN.IMPORT.RELEASE"
 REPLAY: Final = Variants(b"REDAN.IMPORT.REPLAY")
 REPLACE, HOLD, FIRST, LAST = 1, 2, 4, 8
@@ -79,6 +85,8 @@ RELEASED_KEYS_MAX: Final = 5_000
 RELEASED_SLOTS_MAX: Final = 1024
 """With these limits, one RELEASE takes about 20 ms, unless a single slot has more. It then pauses."""
 UNLIMITED: Final = 1 << 60
+STAGED_MS: Final = 120_000
+"""How long a staging key outlives its last piece: several times the longest failover that an import waits for."""
 
 EXISTS: Final = "the key exists already (--replace overwrites it)"
 DAMAGED: Final = "its value is damaged or empty"
@@ -112,6 +120,13 @@ class _Import:
         self._expired += 1
         return False
 
+    def has_live_fields(self, value: Collection) -> bool:
+        """Return False for a hash whose fields have all expired, which is counted as an expired key."""
+        if isinstance(value, ExpiringHash) and value.count_due(self._ctx.clock.expired_ms) == len(value):
+            self._expired += 1
+            return False
+        return True
+
     def admits(self, key: bytes) -> bool:
         """Return whether a key may be created; if not, record the reason."""
         if len(key) > self.key_bytes_max:
@@ -142,12 +157,10 @@ class _Import:
         except BadPayload:
             self.refuse(key, DAMAGED)
             return
-        if isinstance(value, ExpiringHash):
-            if self.flags & HOLD:
-                hold_fields(value)
-            elif value.count_due(self._ctx.clock.expired_ms) == len(value):
-                self._expired += 1
-                return
+        if isinstance(value, ExpiringHash) and self.flags & HOLD:
+            hold_fields(value)
+        elif not self.has_live_fields(value):
+            return
         self._store(key, value, expiry_ms)
 
     def _add_document(self, expiry_ms: int | None, key: bytes, body: bytes) -> None:
@@ -228,32 +241,71 @@ def _storing(ctx: Context, run: _Import) -> Storing | None:
 def import_piece(ctx: Context, args: Args) -> Reply:
     """Begin, continue or complete a large collection."""
     run = _Import(ctx, args)
+    expiry_ms, key, body = _piece_of(ctx, args[4])
+    if _add_piece(ctx, run, (expiry_ms, key, body), key) is not None and run.flags & LAST:
+        run.complete(key, expiry_ms)
+    return run.reply
+
+
+@command.internal(
+    STAGE, 6, "write denyoom", checked_as=CheckedAs("restore", EVERY_KEY), sizes_after=adding(_bytes_imported),
+    level=LEVEL_8,
+)  # fmt: skip
+def stage_piece(ctx: Context, args: Args) -> Reply:
+    """Add a piece to a staging key; after the last one, move the collection to its own key."""
+    run, db, staging = _Import(ctx, args), ctx.db, bytes(args[5])
+    expiry_ms, key, body = _piece_of(ctx, args[4])
+    if staging == key or slot_of(staging) != slot_of(key):
+        raise RequestError("the staging key must be another key of the same slot")
+    if (value := _add_piece(ctx, run, (expiry_ms, key, body), staging)) is None:
+        return run.reply
+    if not run.flags & LAST:
+        db.set_expiry(staging, ctx.clock.stamp_ms + STAGED_MS)
+    # A client may have created the key since the first piece.
+    elif run.has_live_fields(value) and run.admits(key):
+        db.signal_modified(staging)
+        db.remove(staging)
+        db.replace(key, value, None)
+        run.complete(key, expiry_ms)
+    else:
+        dropped(ctx, staging)
+    return run.reply
+
+
+def _piece_of(ctx: Context, record: bytes) -> Key:
+    """Return the expiry time, the key and the body of a piece. Raise RequestError, PlanRefused."""
     try:
-        (expiry_ms, kind, key), at = head_at(args[4], 0)
-        wanted = _class_of(kind)
+        (expiry_ms, kind, key), at = head_at(record, 0)
+        _class_of(kind)
     except (BadPayload, KeyError):
         raise RequestError(BAD_FORMAT) from None
     _check_owned(ctx, [key])
     if kind in NEWER_TYPES and ctx.tables.level < RDB_OF_REDIS_8_IS_READ:
         raise RequestError(BAD_FORMAT)
+    return expiry_ms, key, bytes((kind,)) + record[at:]
+
+
+def _add_piece(ctx: Context, run: _Import, piece: Key, place: bytes) -> Collection | None:
+    """Add a piece to the collection at the key ``place``, and return that; None if it is refused or has expired."""
+    expiry_ms, key, body = piece
+    wanted = _class_of(body[0])
     if run.flags & FIRST:
         if not (run.is_live(expiry_ms) and run.admits(key)):
-            return run.reply
-        ctx.db.delete(key)
-    elif type(ctx.db.get(key)) is not wanted:
+            return None
+        ctx.db.delete(place)
+    elif type(ctx.db.get(place)) is not wanted:
         run.refuse(key, GONE)
-        return run.reply
-    value: Collection = opened(ctx, key, wanted)
+        return None
+    value: Collection = opened(ctx, place, wanted)
     cost = value.cost
-    is_valid = _extend(value, bytes((kind,)) + args[4][at:], run.flags, ctx.tables.level)
-    closed(ctx, key, value, cost)
+    is_valid = _extend(value, body, run.flags, ctx.tables.level)
+    closed(ctx, place, value, cost)
     if not is_valid:
         run.refuse(key, DAMAGED)
-    if not (is_valid and run.is_live(expiry_ms)):
-        dropped(ctx, key)
-    elif run.flags & LAST:
-        run.complete(key, expiry_ms)
-    return run.reply
+    if is_valid and run.is_live(expiry_ms):
+        return value
+    dropped(ctx, place)
+    return None
 
 
 def _class_of(rdb_type: int) -> type[Collection]:

@@ -132,6 +132,7 @@ BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
     ("RecordBackup", "target"): [("", "target"), ("a\nb", "target"), ("a" * 1025, "target")],
     ("ImportKeys", "records"): [],
     ("ImportPiece", "record"): [],
+    ("ImportPiece", "staging_key"): [(b"x" * 4097, "staging_key")],
     ("Replay", "commands"): [([ReplayedCommand(args=[b"PING"])] * 10_001, "commands")],
     ("BeginImport", "address"): [("x" * 4097, "address")],
     ("ApplyCommands", "commands"): [

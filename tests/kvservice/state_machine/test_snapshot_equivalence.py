@@ -117,6 +117,9 @@ def compared(seed):
             commands = [words("REDAN.NEEDS.NEWER.VERSION.8 8"), words("REDAN.TIME.AHEAD 6000")]
             commands.append(words(f"REDAN.VOTER.MEMORY n1 {number} n2 1000"))
             commands += map(words, ["REDAN.BACKUP target 1 100 1", "REDAN.BACKUP.PRUNED target 2"])
+            # The first piece of a list, and with the next of these entries its last.
+            flags = b"4" if number % 50 == 10 else b"9"
+            commands.insert(1, [b"REDAN.IMPORT.STAGE", flags, b"99", b"99", b"\x01\x02l2\x01\x01e", b"{l2}staged"])
             users = running.machine.tables.of(UserTable)
             rules, required = users.rules.get(b"default", b""), Required().with_password(str(number)).encode()
             commands.append([b"REDAN.DEFAULT.USER", rules, b"on ~* +@all", users.required, required])

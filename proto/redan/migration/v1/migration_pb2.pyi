@@ -51,7 +51,7 @@ class ImportKeysResponse(_message.Message):
     def __init__(self, refusals: _Optional[_Iterable[_Union[Refusal, _Mapping]]] = ..., expired: _Optional[int] = ..., feature_level: _Optional[int] = ..., has_shards: _Optional[bool] = ...) -> None: ...
 
 class ImportPieceRequest(_message.Message):
-    __slots__ = ("database", "record", "replace", "hold_deadlines", "first", "last", "importer", "request_id", "request_age")
+    __slots__ = ("database", "record", "replace", "hold_deadlines", "first", "last", "importer", "staging_key", "request_id", "request_age")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     RECORD_FIELD_NUMBER: _ClassVar[int]
     REPLACE_FIELD_NUMBER: _ClassVar[int]
@@ -59,6 +59,7 @@ class ImportPieceRequest(_message.Message):
     FIRST_FIELD_NUMBER: _ClassVar[int]
     LAST_FIELD_NUMBER: _ClassVar[int]
     IMPORTER_FIELD_NUMBER: _ClassVar[int]
+    STAGING_KEY_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     REQUEST_AGE_FIELD_NUMBER: _ClassVar[int]
     database: int
@@ -68,9 +69,10 @@ class ImportPieceRequest(_message.Message):
     first: bool
     last: bool
     importer: str
+    staging_key: bytes
     request_id: str
     request_age: _duration_pb2.Duration
-    def __init__(self, database: _Optional[int] = ..., record: _Optional[bytes] = ..., replace: _Optional[bool] = ..., hold_deadlines: _Optional[bool] = ..., first: _Optional[bool] = ..., last: _Optional[bool] = ..., importer: _Optional[str] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
+    def __init__(self, database: _Optional[int] = ..., record: _Optional[bytes] = ..., replace: _Optional[bool] = ..., hold_deadlines: _Optional[bool] = ..., first: _Optional[bool] = ..., last: _Optional[bool] = ..., importer: _Optional[str] = ..., staging_key: _Optional[bytes] = ..., request_id: _Optional[str] = ..., request_age: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class ImportPieceResponse(_message.Message):
     __slots__ = ("refusals", "expired")
