@@ -197,7 +197,7 @@ def test_function_library_loaded_by_older_release_still_works_after_upgrade(node
     strict = LENIENT.replace("math.floor", "nil")
     assert ask(node, "FUNCTION", "LOAD", strict) == b"old"
     # An older leader logged the lenient source in the same way.
-    [kept] = decode_commands(node.payloads()[-1])
+    [_audit_header, kept] = decode_commands(node.payloads()[-1])
     node.replica.client.ask(0, [[LENIENT.encode() if word == strict.encode() else word for word in kept]], list)
     assert ask(node, "FUNCTION", "FLUSH", "sync", "x") == "ERR FUNCTION FLUSH only supports SYNC|ASYNC option"
     node.machine.tables.of(FeatureLevel).raise_to(3)
