@@ -49,6 +49,9 @@ def test_carts_return_to_the_entry_before_the_audited_mistake_under_load_and_a_f
 
         def failing_over(client: Target, method: str, request: Any) -> Any:
             if method == "ImportPiece" and not request.first and leader.is_running:
+                with other.client() as meanwhile:
+                    meanwhile.set("short", "1", px=50)
+                    until(lambda: not meanwhile.exists("short"), "a key to expire during the import")
                 leader.kill()
             return call(client, method, request)
 
