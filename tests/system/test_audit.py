@@ -28,6 +28,7 @@ from kvservice.protocol.auditing import MANY_KEYS
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from redan.migration.v1 import migration_pb2, migration_pb2_grpc
+from tests.harness.backups import redan
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, KEEPS_CLIENTS, SECRET, ClusterProcesses
 from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
@@ -153,6 +154,10 @@ def routes_at(node: Any) -> dict[str, Callable[[list[Any]], object]]:
         not_run = [kv_pb2.Command(args=[b"FLUSHALL"])]
         stub.Txn(kv_pb2.TxnRequest(success=[kv_pb2.Command(args=encoded(args))], failure=not_run), metadata=LOGIN)
 
+    def on_stream(args: list[Any]) -> None:
+        request = kv_pb2.PipelineRequest(commands=[kv_pb2.Command(args=encoded(args))])
+        list(stub.Pipeline(iter([request]), metadata=LOGIN))
+
     def over_http(args: list[Any]) -> None:
         body = json.dumps({"command": args}).encode()
         headers = {"Content-Type": "application/json", **dict(LOGIN)}
@@ -172,6 +177,7 @@ def routes_at(node: Any) -> dict[str, Callable[[list[Any]], object]]:
         "script": lambda args: client.execute_command("EVAL", "return redis.call(unpack(ARGV))", "0", *args),
         "request id": twice,
         "txn": in_txn,
+        "stream": on_stream,
         "http": over_http,
     }
 
@@ -235,6 +241,20 @@ def test_node_commands_and_typed_calls_leave_events_without_secrets(cluster: Clu
     text = node.log_path.read_text()
     assert PASSWORD not in text
     assert sha256(PASSWORD.encode()).hexdigest()[:16] not in text
+
+
+def test_function_and_imports_leave_events(cluster: ClusterProcesses, tmp_path: Path) -> None:
+    node, path = cluster.leader(), tmp_path / "dump.rdb"
+    client = intern_at(node)
+    client.execute_command("SET", "k", "v")
+    redan("export", "--rdb", path, "--endpoint", node.grpc_endpoint)
+    client.execute_command("FUNCTION", "LOAD", LIBRARY)
+    with recorded(node, cluster.followers()) as found:
+        client.execute_command("FCALL", "wipe", 0)
+        redan("import", path, "--flush", "--endpoint", node.grpc_endpoint)
+        redan("import", path, "--replace", "--endpoint", node.grpc_endpoint)
+    assert [line["command"] for line in found] == ["FLUSHDB", "FLUSHALL", "FUNCTION FLUSH", "ImportKeys"]
+    assert found[0]["script"] == "wipe"
 
 
 def test_command_without_effect_leaves_no_event(cluster: ClusterProcesses) -> None:
