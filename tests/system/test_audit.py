@@ -6,7 +6,7 @@ import json
 import os
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from hashlib import sha256
 from importlib import import_module
 from itertools import count
@@ -28,11 +28,11 @@ from kvservice.protocol.auditing import MANY_KEYS
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from redan.migration.v1 import migration_pb2, migration_pb2_grpc
-from tests.harness.backups import redan
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, KEEPS_CLIENTS, SECRET, ClusterProcesses
 from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.waiting import until
+from tests.kvservice.migration.servers import Node
 
 PASSWORD = "pw-4711"
 LOGIN = (("authorization", "Basic aW50ZXJuOnB3LTQ3MTE="),)
@@ -247,12 +247,13 @@ def test_function_and_imports_leave_events(cluster: ClusterProcesses, tmp_path: 
     node, path = cluster.leader(), tmp_path / "dump.rdb"
     client = intern_at(node)
     client.execute_command("SET", "k", "v")
-    redan("export", "--rdb", path, "--endpoint", node.grpc_endpoint)
+    with closing(Node(node)) as tools:
+        assert tools.redan("export", "--rdb", path).code == 0
     client.execute_command("FUNCTION", "LOAD", LIBRARY)
-    with recorded(node, cluster.followers()) as found:
+    with recorded(node, cluster.followers()) as found, closing(Node(node)) as tools:
         client.execute_command("FCALL", "wipe", 0)
-        redan("import", path, "--flush", "--endpoint", node.grpc_endpoint)
-        redan("import", path, "--replace", "--endpoint", node.grpc_endpoint)
+        assert tools.redan("import", path, "--flush").code == 0
+        assert tools.redan("import", path, "--replace").code == 0
     assert [line["command"] for line in found] == ["FLUSHDB", "FLUSHALL", "FUNCTION FLUSH", "ImportKeys"]
     assert found[0]["script"] == "wipe"
 

@@ -35,6 +35,8 @@ pytestmark = pytest.mark.skipif(not HAS_HTTP2, reason="without the compiled fron
 UNARY = [method.name for method in KEY_VALUE.methods if not method.server_streaming]
 MAY_BE_LONG = {"Scan", "Range"}
 """These may have to run in slices or wait for an index, so each has a batch of its own."""
+AUDITED = {"DeleteRange", "LeaseRevoke"}
+"""Their events name the client, so they share no session with other clients."""
 DATA = ("SET text v", "HSET hash f v", "RPUSH list a b c", "SADD set m", "ZADD zset 1.5 m 2 n", "SET k v EX 100")
 
 
@@ -131,7 +133,8 @@ async def test_every_unary_call_is_batched_without_a_task(monkeypatch):
                     request = kv_pb2.TxnRequest(success=[{"args": [b"INCR", b"n"]}], request_id=request.request_id)
                 calls = [lambda name=name, request=request: outcome_of(client, name, request)] * 2
                 await asyncio.gather(*await polls.together(*calls))
-                assert (polls.sizes, polls.tasks) == ([1, 1] if name in MAY_BE_LONG else [2], 0), (name, request)
+                sizes = [1, 1] if name in MAY_BE_LONG | AUDITED else [2]
+                assert (polls.sizes, polls.tasks) == (sizes, 0), (name, request)
 
 
 async def test_calls_of_different_methods_share_a_batch_and_fail_separately(monkeypatch):

@@ -13,7 +13,7 @@ import pytest
 from kvservice.migration.target import Target
 from redan_client import Client
 from replication.feature_level import LEVEL_8
-from tests.harness.backups import back_up, restored
+from tests.harness.backups import back_up, redan, restored
 from tests.harness.process import ROOT, NodeProcess
 from tests.kvservice.backup.test_s3 import s3, server  # noqa: F401 - fixtures
 from tests.kvservice.migration.servers import LIBRARY, Node, Server, logged, run, until
@@ -82,7 +82,6 @@ def test_selected_keys_of_all_types_return_without_functions_indexes_or_users(no
     files = files_in(backup)
     code, listed, said = node.redan("import", backup, "--match", "cart:*")
     assert (code, listed) == (0, ""), said
-    assert "already expired: 1," in said
     assert "this process needs about" in said
     assert content_of(node) == carts_in(content)
     assert (node("FUNCTION LIST"), node("FT._LIST"), node("ACL USERS")) == ([], [], ["default"])
@@ -91,6 +90,15 @@ def test_selected_keys_of_all_types_return_without_functions_indexes_or_users(no
     node("DEL cart:zset")
     code, listed, _said = node.redan("import", backup, "--match", "cart:*", "--verify")
     assert (code, listed) == (4, 'db0 "cart:zset": only in the source (a zset)\n')
+
+
+def test_key_that_has_expired_since_is_counted_and_left_out(node: Node, old: Any) -> None:
+    backup, _directory, _content = old
+    log = redan("backups", "log", backup).splitlines()
+    at = next(number for number, line in enumerate(log) if "cart:brief" in line)
+    index = next(line.split()[0] for line in reversed(log[: at + 1]) if line[:1].isdigit())
+    code, _listed, said = node.redan("import", backup, "--match", "cart:brief", "--to-index", index)
+    assert (code, "already expired: 1," in said, node("DBSIZE")) == (0, True, 0), said
 
 
 def test_existing_keys_are_overwritten_only_with_replace_as_the_dry_run_lists(node: Node, old: Any) -> None:
