@@ -123,7 +123,8 @@ def run_story(member, seed):
 
 
 def counted(node):
-    stats = node.node.stats.commands
+    # An internal command shares the counts of the one that it stands for, and is listed only once Python has run it.
+    stats = {spec.counts_as or spec: each for spec, each in node.node.stats.commands.items()}
     return {spec.name: (each.calls, each.failed) for spec, each in stats.items() if each.calls and spec.is_data}
 
 
