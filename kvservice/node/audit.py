@@ -33,6 +33,7 @@ from kvservice.protocol.session import REMOTE, Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
 from kvservice.state_machine.shard_plan import HOME
+from replication.wiring import unconnected
 
 OWN: Final = "local"
 """The address of a change that comes from the node's own files or settings."""
@@ -83,7 +84,7 @@ class AuditTrail:
         self._machine = machine
         self.changes: dict[Change, None] = {}
         """Those that are under way, oldest first."""
-        self.after: Callable[[float, Callable[[], None]], object] = lambda _seconds, act: act()
+        self.after: Callable[[float, Callable[[], None]], object] = unconnected(lambda _seconds, act: act())
         self.send_back: Callable[[AuditEvent], bool] = lambda _event: False
         """Sends an event to its client's node on another shard; returns False if the link has ended."""
         self._noted_index = 0

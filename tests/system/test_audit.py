@@ -29,7 +29,7 @@ from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from redan.migration.v1 import migration_pb2, migration_pb2_grpc
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, KEEPS_CLIENTS, SECRET, ClusterProcesses
-from tests.harness.process import NodeProcess
+from tests.harness.process import ROOT, NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.waiting import until
 from tests.kvservice.migration.servers import Node
@@ -219,6 +219,15 @@ def test_index_is_that_of_the_entry(cluster: ClusterProcesses, route: str) -> No
         send(["FLUSHALL"])
         after = stub.Get(kv_pb2.GetRequest(key=b"k")).header.index
     assert before < found[0]["index"] <= after
+
+
+def test_event_has_the_fields_of_the_example_in_the_manual(cluster: ClusterProcesses) -> None:
+    page = (ROOT / "docs/guides/security.md").read_text(encoding="utf-8")
+    example = json.loads(page.split("```json")[1].split("```")[0])
+    with recorded(cluster.leader()) as found:
+        intern_at(cluster.leader()).execute_command("FLUSHALL")
+    differing = {name for name, value in example.items() if found[0][name] != value}
+    assert differing <= {"node", "address", "index"}
 
 
 def test_node_commands_and_typed_calls_leave_events_without_secrets(cluster: ClusterProcesses) -> None:

@@ -128,6 +128,7 @@ def test_examples_in_guides_print_documented_output(tmp_path: Path, page: str) -
 def blocks_of_security() -> list[str]:
     """Return the code blocks of the security guide: a user, scripts, the aclfile, TLS, certificates, reset-admin."""
     blocks = (ROOT / "docs/guides/security.md").read_text(encoding="utf-8").replace("\\\n", "").split("```")[1::2]
+    blocks = [block for block in blocks if not block.startswith("json")]  # tests/system/test_audit.py has that one
     assert len(blocks) == 6, "a new block of the page needs a test"
     return [block.strip() for block in blocks]
 

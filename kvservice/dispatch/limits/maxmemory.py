@@ -52,6 +52,8 @@ from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 SLICE_VICTIMS: Final = 128
 """Keys evicted at a time, in about 5 ms. Other clients are served between two slices."""
 EVICTION_FACTOR: Final = 2
+EMPTY_BYTES: Final = 8
+"""What a node without keys counts: less than any key, but enough that `maxmemory 1` refuses writes, as in Redis."""
 AMPLE_ROOM_BYTES: Final = 1 << 30
 """More than clients can add between two ticks. With so much room below the default limit, writes skip the check."""
 TXN_NAME: Final = TXN.writing.decode().lower()
@@ -196,7 +198,7 @@ class MemoryLimit:
 
         Return False if a write that needs memory must be refused.
         """
-        used = self._machine.memory.key_bytes + self._overhead_bytes
+        used = self._machine.memory.key_bytes + self._overhead_bytes or EMPTY_BYTES
         excess = used - self._evictor.leaving_bytes - self._budget.maxmemory
         if self._status.node.is_restoring:
             return True

@@ -55,7 +55,7 @@ def assert_is_read_only(node: Node) -> None:
 
 def test_internal_commands_that_change_data_are_flagged_as_such() -> None:
     names = {spec.name for spec in TABLE.internal_specs if spec.changes_data and not spec.counts_as}
-    assert names == {"redan.import.keys", "redan.import.piece", "redan.import.packed"}
+    assert names == {"redan.import.keys", "redan.import.piece", "redan.import.stage", "redan.import.packed"}
     assert all(TABLE.find_any(name).changes_data for name in (b"REDAN.LEASE.SET", b"REDAN.DELETERANGE"))
 
 

@@ -25,6 +25,8 @@ PLAIN_PLACEHOLDERS = {
     "measured_ns", "withdraw_relayed",
     # Only the simulator observes handovers.
     "on_asked", "on_handover",
+    # Only a node with shards sends audit events back. The second is the default of a field, and is never assigned.
+    "send_back", "applies",
 }  # fmt: skip
 
 
