@@ -216,7 +216,7 @@ def test_leader_updates_lfu_counters_of_keys_in_commands_batched_by_follower() -
 
 
 def test_leader_out_of_memory_rejects_only_batched_writes_that_need_memory() -> None:
-    cluster = started(maxmemory=1)
+    cluster = started(maxmemory=10)
     one, other = cluster.nodes["n2"].peer(), cluster.nodes["n2"].peer()
     assert run(cluster, one, "SET first v") == ["OK"]
     cluster.nodes["n2"].send(one, "SET k v")

@@ -236,7 +236,7 @@ def test_errors_of_rejected_commands_keep_their_order_among_forwarded_commands()
 
 
 def test_only_leader_enforces_maxmemory_for_forwarded_writes() -> None:
-    cluster = cluster_led_by_n1(maxmemory=1)
+    cluster = cluster_led_by_n1(maxmemory=10)
     n2 = cluster.nodes["n2"]
     peer = n2.peer()
     n2.send(peer, "SET k 1")
