@@ -3,20 +3,19 @@
 import os
 import time
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import Any
 
 import redis
 from redis.backoff import NoBackoff
 from redis.exceptions import ClusterDownError, TryAgainError
 from redis.retry import Retry
 
-T = TypeVar("T")
 NODES = os.environ.get("REDIS_NODES", "127.0.0.1:6379").split(",")
 
 
 def connect(nodes: Sequence[str] = NODES) -> redis.Redis:
     """Return a client that follows the leader. Every node answers as a Sentinel, so no load balancer is needed."""
-    options = {
+    options: dict[str, Any] = {
         "password": os.environ.get("REDIS_PASSWORD"),
         "socket_connect_timeout": 2,
         "socket_timeout": 5,
@@ -37,7 +36,7 @@ def is_temporary(error: redis.RedisError) -> bool:
     return isinstance(error, kinds) or str(error).startswith("UNKNOWN")
 
 
-def retry(action: Callable[[], T], seconds: float = 30) -> T:
+def retry[T](action: Callable[[], T], seconds: float = 30) -> T:
     """Repeat an action until it succeeds. Pass only actions that are harmless if they are applied twice."""
     deadline = time.monotonic() + seconds
     while True:

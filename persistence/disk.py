@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from errno import EMFILE, ENFILE
 from pathlib import Path
-from typing import Final, Literal, Protocol, TypeVar
+from typing import Final, Literal, Protocol
 
 from persistence.dsync import honours_dsync
 from persistence.errors import DiskFailed
@@ -146,7 +146,6 @@ _OPEN_FLAGS = {
 }
 
 
-T = TypeVar("T")
 SPARE_FILES: Final = 8
 """Enough for a settings file, a snapshot and a log segment at the same time, and their directories."""
 
@@ -186,7 +185,7 @@ class RealDisk:
         """Open a file. Raises OSError."""
         return self._in_spare_place(lambda: self._with_reserve(lambda: os.open(path, flags, 0o600), path))
 
-    def _with_reserve(self, call: Callable[[], T], file: Path | str, size_bytes: int = 0) -> T:
+    def _with_reserve[T](self, call: Callable[[], T], file: Path | str, size_bytes: int = 0) -> T:
         """Make a call that needs disk space, releasing reserved space if necessary. Raises OSError."""
         while True:
             try:
@@ -195,7 +194,7 @@ class RealDisk:
                 if error.errno not in NO_SPACE or not (self.reserve and self.reserve.release(Path(file), size_bytes)):
                     raise
 
-    def _in_spare_place(self, open_it: Callable[[], T]) -> T:
+    def _in_spare_place[T](self, open_it: Callable[[], T]) -> T:
         """Call a function that needs a descriptor, releasing a spare one if necessary. Raises OSError."""
         while True:
             try:

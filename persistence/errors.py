@@ -35,7 +35,7 @@ class DiskFailed(StorageError):
         reason = detail or os.strerror(errno)
         super().__init__(f"{call} failed on {file}: {reason} (errno {errno})")
 
-    def __reduce__(self) -> tuple[type["DiskFailed"], tuple[str, str, int]]:
+    def __reduce__(self) -> tuple[type[DiskFailed], tuple[str, str, int]]:
         return (DiskFailed, (self.call, self.file, self.errno))
 
 
@@ -49,7 +49,7 @@ class Damaged(StorageError):
         self.remedy = remedy
         super().__init__(f"{file} is damaged at offset {offset}: {reason}; {remedy}")
 
-    def __reduce__(self) -> tuple[type["Damaged"], tuple[str, int, str, str]]:
+    def __reduce__(self) -> tuple[type[Damaged], tuple[str, int, str, str]]:
         return (Damaged, (self.file, self.offset, self.reason, self.remedy))
 
 
@@ -63,7 +63,7 @@ class DataDirInUse(StorageError):
             f"{directory} is in use by process {pid or 'unknown'}; stop it first, or choose another --data-dir"
         )
 
-    def __reduce__(self) -> tuple[type["DataDirInUse"], tuple[str, str]]:
+    def __reduce__(self) -> tuple[type[DataDirInUse], tuple[str, str]]:
         return (DataDirInUse, (self.directory, self.pid))
 
 
@@ -81,5 +81,5 @@ class DataDirIncompatible(StorageError):
         self.detail = detail or f"has format version {found}, this program reads {known}"
         super().__init__(f"{file} {self.detail}; start the version that wrote it")
 
-    def __reduce__(self) -> tuple[type["DataDirIncompatible"], tuple[str, int, int, str]]:
+    def __reduce__(self) -> tuple[type[DataDirIncompatible], tuple[str, int, int, str]]:
         return (DataDirIncompatible, (self.file, self.found, self.known, self.detail))

@@ -154,7 +154,7 @@ class LogWriter:
     @classmethod
     def open(
         cls, directory: Path, disk: Disk, options: WalOptions, salt: bytes, *, must_exist: bool
-    ) -> tuple["LogWriter", WalReport]:
+    ) -> tuple[LogWriter, WalReport]:
         """Recover the log of a directory, or begin one. Raises `Damaged`, `DataDirIncompatible`, `DiskFailed`."""
         if options.segment_bytes < SEGMENT_BYTES_MIN:
             raise ValueError(f"segment_bytes must be at least {SEGMENT_BYTES_MIN}")

@@ -110,7 +110,7 @@ def resident_bytes() -> int:
     """Return the memory of this process that is in RAM. Return 0 if the system does not tell."""
     try:
         return int(os.pread(_statm(os.getpid()), 256, 0).split()[1]) * _PAGE_BYTES
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return 0
 
 
@@ -119,5 +119,5 @@ def run_queue_seconds() -> float:
     try:
         with open("/proc/self/schedstat", "rb") as schedstat:
             return int(schedstat.read().split()[1]) / 1e9
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return 0.0

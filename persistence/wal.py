@@ -81,7 +81,7 @@ class Wal:
     @classmethod
     def open(
         cls, directory: Path, disk: Disk, options: WalOptions, *, salt: bytes, must_exist: bool = False
-    ) -> tuple["Wal", WalReport]:
+    ) -> tuple[Wal, WalReport]:
         """Recover the log in a directory or begin one; says what it found. Salt is 8 bytes that no other log has.
 
         must_exist: refuse when there is no segment, because entries were written before.

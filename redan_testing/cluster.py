@@ -134,7 +134,8 @@ class Cluster:
 
 
 def _node_of(fields: dict[str, Any]) -> Node:
-    return Node(**fields | {"log_path": Path(fields["log_path"]), "tls_files": tuple(fields["tls_files"].items())})
+    fields = fields | {"log_path": Path(fields["log_path"]), "tls_files": tuple(fields["tls_files"].items())}
+    return Node(**fields)
 
 
 def _environment() -> dict[str, str]:

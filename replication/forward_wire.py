@@ -9,14 +9,13 @@ Leaves to the caller: joining the encoded parts of a message, which protobuf acc
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TypeAlias
 
 from redan.raft.v1.raft_pb2 import ForwardRequest, ForwardResponse
 from replication import forward_wire_compiled
 from replication.batch_messages import BatchRequest, BatchResponse
 
-Request: TypeAlias = ForwardRequest | BatchRequest
-Response: TypeAlias = ForwardResponse | BatchResponse
+type Request = ForwardRequest | BatchRequest
+type Response = ForwardResponse | BatchResponse
 
 
 @lru_cache(maxsize=8)

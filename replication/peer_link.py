@@ -262,7 +262,7 @@ async def first_response(call: RawStream, request: bytes, proof: Proof) -> bytes
     try:
         await call.write(request)
         raw: object = await call.read()
-    except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+    except grpc.aio.AioRpcError, asyncio.InvalidStateError:
         raw = None
     if not isinstance(raw, bytes):
         raise LinkBroken(await _reason(call))

@@ -199,7 +199,7 @@ class _TaskPump:
     async def _read(self) -> bytes | None:
         try:
             message: object = await self._call.read()
-        except (grpc.aio.BaseError, grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        except grpc.aio.BaseError, grpc.aio.AioRpcError, asyncio.InvalidStateError:
             return None
         return message if isinstance(message, bytes) else None
 
@@ -213,7 +213,7 @@ class _TaskPump:
                     await self._call.done_writing()
                     return
                 await self._has_output.wait()
-        except (grpc.aio.BaseError, grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        except grpc.aio.BaseError, grpc.aio.AioRpcError, asyncio.InvalidStateError:
             pass  # the stream has ended, which the reader learns too
         except Exception as error:
             _end_with(self._ended, error)

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from time import monotonic
-from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn, Protocol
 
 import grpc
 from google.protobuf.message import DecodeError, Message
@@ -58,7 +58,6 @@ SENDERS_MAX: Final = 128
 RawContext = grpc.aio.ServicerContext[bytes, bytes]
 _Handler = Callable[[bytes, RawContext], Awaitable[bytes | None]]
 """Takes the first request of a call, and returns the response if the call is unary."""
-_Proto = TypeVar("_Proto", bound=Message)
 
 
 class RpcRefused(Exception):  # noqa: N818 -- it says what happened
@@ -513,7 +512,7 @@ async def _next_request(context: RawContext) -> bytes | None:
     return raw if isinstance(raw, bytes) else None
 
 
-def _parsed(kind: type[_Proto], raw: bytes) -> _Proto | None:
+def _parsed[Proto: Message](kind: type[Proto], raw: bytes) -> Proto | None:
     try:
         return kind.FromString(raw)
     except DecodeError:

@@ -17,7 +17,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import grpc
 from google.protobuf.message import DecodeError
@@ -45,8 +45,6 @@ SNAPSHOT_PAUSE_SECONDS: Final = 1.0
 """Delay before a failed transfer is reported, because the core then requests the next one at once."""
 FIND_SECONDS: Final = 1.0
 """Timeout for asking which process of a peer is running: half the timeout of the greeting that waits for it."""
-
-_Response = TypeVar("_Response", bound=Protobuf)
 
 
 class PeerEvent(Enum):
@@ -254,9 +252,9 @@ class Peers:
         )
         return bytes(response.content)
 
-    async def _call(
-        self, address: str, method: str, request: Protobuf, kind: type[_Response], timeout_seconds: float
-    ) -> _Response:
+    async def _call[Answer: Protobuf](
+        self, address: str, method: str, request: Protobuf, kind: type[Answer], timeout_seconds: float
+    ) -> Answer:
         """Make one unary call, on a connection of its own."""
         channel = await self._dialer.channel(address, timeout_seconds)
         try:

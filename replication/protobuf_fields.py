@@ -8,11 +8,7 @@ Reference: Protocol Buffers, encoding: fields may come in any order, and those o
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from google.protobuf.message import Message
-
-Content = TypeVar("Content", bytes, memoryview)
 
 
 def varint(number: int) -> bytes:
@@ -39,7 +35,7 @@ class RepeatedField:
         self._tag = _tag_of(field.number)
         self._content_tag = _tag_of(field.message_type.fields_by_name[content_name].number)
 
-    def parts(self, element: Message, content: Content) -> tuple[bytes, Content]:
+    def parts[Content: (bytes, memoryview)](self, element: Message, content: Content) -> tuple[bytes, Content]:
         """Return the encoding of an element with this content, which is the second part and is not copied. Hot path."""
         fields = element.SerializeToString() + self._content_tag + varint(len(content))
         return self._tag + varint(len(fields) + len(content)) + fields, content

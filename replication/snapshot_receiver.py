@@ -20,7 +20,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 from google_crc32c import value
@@ -42,7 +42,6 @@ SYNC_EVERY_BYTES: Final = 4 * 1024 * 1024
 CHUNK_BYTES_MAX: Final = 4 * 1024 * 1024
 ABANDONED_SECONDS: Final = 300.0
 
-_Result = TypeVar("_Result")
 Read = Callable[[], Awaitable[object]]
 Write = Callable[[bytes], Awaitable[None]]
 
@@ -270,7 +269,7 @@ class SnapshotReceiver:
         loop = asyncio.get_running_loop()
         self._abandoned = loop.call_later(ABANDONED_SECONDS, self._drop_if_abandoned, partial, partial.written)
 
-    async def _in_thread(self, call: Callable[..., _Result], *args: object) -> _Result:
+    async def _in_thread[Result](self, call: Callable[..., Result], *args: object) -> Result:
         return await asyncio.get_running_loop().run_in_executor(self._thread, call, *args)
 
 

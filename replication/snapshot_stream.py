@@ -244,7 +244,7 @@ class SnapshotSender:
             if not response.installed:
                 async with asyncio.timeout(INSTALL_SECONDS):
                     await asyncio.shield(answer)
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        except grpc.aio.AioRpcError, asyncio.InvalidStateError:
             await asyncio.wait([answer], timeout=STATUS_SECONDS)
             if answer.done() and isinstance(refused := answer.exception(), TransferFailed):
                 raise refused from None

@@ -12,9 +12,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from typing import Generic, TypeVar
-
-_Item = TypeVar("_Item")
 
 
 def host_of(address: str) -> str:
@@ -22,28 +19,28 @@ def host_of(address: str) -> str:
     return address.rpartition(":")[0]
 
 
-def of_busiest_host(items: Iterable[_Item], host: Callable[[_Item], str]) -> _Item:
+def of_busiest_host[Item](items: Iterable[Item], host: Callable[[Item], str]) -> Item:
     """Return the first item of the host that has the most. For short collections that have deadlines of their own."""
     listed = list(items)
     counts = Counter(map(host, listed))
     return max(listed, key=lambda item: counts[host(item)])
 
 
-class Unauthenticated(Generic[_Item]):
+class Unauthenticated[Item]:
     """What one port holds for such callers."""
 
-    def __init__(self, close: Callable[[_Item], object], seconds: float | None = None) -> None:
+    def __init__(self, close: Callable[[Item], object], seconds: float | None = None) -> None:
         # seconds: None if the caller has a deadline of its own.
         self._close = close
         self._seconds = seconds
-        self._hosts: dict[_Item, str] = {}
-        self._by_host: dict[str, dict[_Item, asyncio.TimerHandle | None]] = {}
+        self._hosts: dict[Item, str] = {}
+        self._by_host: dict[str, dict[Item, asyncio.TimerHandle | None]] = {}
         """The oldest first."""
 
     def __len__(self) -> int:
         return len(self._hosts)
 
-    def __iter__(self) -> Iterator[_Item]:
+    def __iter__(self) -> Iterator[Item]:
         return iter(self._hosts)
 
     @property
@@ -52,7 +49,7 @@ class Unauthenticated(Generic[_Item]):
         most = max(self._by_host.values(), key=len)
         return self._hosts[next(iter(most))]
 
-    def add(self, item: _Item, host: str, count_max: int | None = None) -> None:
+    def add(self, item: Item, host: str, count_max: int | None = None) -> None:
         """Add one unless it is there, and close others so that at most ``count_max`` remain."""
         if item in self._hosts:
             return
@@ -62,7 +59,7 @@ class Unauthenticated(Generic[_Item]):
         self._hosts[item] = host
         self._by_host.setdefault(host, {})[item] = timer
 
-    def discard(self, item: _Item) -> None:
+    def discard(self, item: Item) -> None:
         """Forget one without closing it."""
         if (host := self._hosts.pop(item, None)) is None:
             return
@@ -71,12 +68,12 @@ class Unauthenticated(Generic[_Item]):
         if not self._by_host[host]:
             del self._by_host[host]
 
-    def evict(self) -> _Item:
+    def evict(self) -> Item:
         """Close and return the oldest one of the busiest host."""
         item = next(iter(self._by_host[self.busiest_host]))
         self._end(item)
         return item
 
-    def _end(self, item: _Item) -> None:
+    def _end(self, item: Item) -> None:
         self.discard(item)
         self._close(item)

@@ -178,7 +178,7 @@ class Servers:
                 if b"process_id:%d\r" % pid not in self.call(port, "INFO", "server"):
                     raise RuntimeError(f"another server has taken port {port}")
                 self.call(port, "SET", "probe", "x")
-        except (OSError, hiredis.ReplyError):
+        except OSError, hiredis.ReplyError:
             return False
         return True
 

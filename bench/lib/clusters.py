@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from time import monotonic, sleep
 from types import TracebackType
-from typing import Any, Final, Literal, Self, TypeVar
+from typing import Any, Final, Literal, Self
 
 import grpc
 from google.protobuf.message import Message
@@ -28,7 +28,6 @@ from bench.lib.resp_client import RespClient
 from bench.lib.servers import cpu_seconds, free_port
 from redan.cluster.v1 import cluster_pb2
 
-Answer = TypeVar("Answer", bound=Message)
 ClusterSide = Literal["etcd", "redan"]
 SIDES: Final[tuple[ClusterSide, ClusterSide]] = ("etcd", "redan")
 NODES: Final = 3
@@ -105,7 +104,7 @@ class Cluster:
                     self.write(missing[0])
                     missing.pop(0)
                     continue
-            except (OSError, grpc.RpcError, ValueError, EOFError):
+            except OSError, grpc.RpcError, ValueError, EOFError:
                 pass
             sleep(POLL_SECONDS)
         if missing:
@@ -230,7 +229,7 @@ class RedanCluster(Cluster):
     def _membership(self, number: int) -> list[str]:
         return ["--initial-cluster", ",".join(f"n{n}={self.hosts[n]}:{self.peer_ports[n]}" for n in self.numbers)]
 
-    def _call(self, number: int, method: str, request: Message, answer: type[Answer]) -> Answer:
+    def _call[Answer: Message](self, number: int, method: str, request: Message, answer: type[Answer]) -> Answer:
         """Call the cluster service of a node; raises grpc.RpcError."""
         with grpc.insecure_channel(self.endpoints[number]) as channel:
             call: Callable[..., Answer] = channel.unary_unary(

@@ -12,13 +12,11 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from time import perf_counter_ns
-from typing import Any, Final, NamedTuple, ParamSpec, TypeVar
+from typing import Any, Final, NamedTuple
 
 from bench.lib.report import significant, spelled, table, write
 
 Cell = str | float | int | None
-Parameters = ParamSpec("Parameters")
-Result = TypeVar("Result")
 APART_SECONDS_MAX: Final = 300.0
 
 
@@ -77,7 +75,9 @@ def run(name: str, measure: Callable[[bool], Sequence[Table]]) -> None:
     print_and_save(name, *measure(parser.parse_args().quick))
 
 
-def apart(act: Callable[Parameters, Result], *args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
+def apart[**Parameters, Result](
+    act: Callable[Parameters, Result], *args: Parameters.args, **kwargs: Parameters.kwargs
+) -> Result:
     """Call a function of a module in a fresh process, so that it inherits neither memory nor garbage."""
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         return pool.submit(act, *args, **kwargs).result(APART_SECONDS_MAX)

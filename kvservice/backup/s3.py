@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
@@ -44,8 +44,6 @@ _TRANSIENT: Final = re.compile(
     re.DOTALL,
 )
 _WANTS_CHECKSUM: Final = re.compile("Content-?MD5|x-amz-checksum", re.IGNORECASE)
-
-T = TypeVar("T")
 
 
 class BucketStore:
@@ -129,7 +127,7 @@ class BucketStore:
                 if outcome is not None:
                     raise outcome
 
-    async def _run(self, request: Callable[[], Awaitable[T]]) -> T:
+    async def _run[T](self, request: Callable[[], Awaitable[T]]) -> T:
         """Run an idempotent request, and repeat it if it is interrupted or the server is busy. Raises StoreError."""
         retries = {_BUSY: iter(BUSY_PAUSES_SECONDS), _TRANSIENT: iter(TRANSIENT_PAUSES_SECONDS)}
         while True:

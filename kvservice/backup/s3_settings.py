@@ -91,7 +91,7 @@ def _profile(given: Mapping[str, str]) -> dict[str, str]:
     try:
         profiles.read_file(read_lines(path, PROFILES_BYTES_MAX))
         return {name.upper(): value for name, value in profiles[named_profile or "default"].items()}
-    except (configparser.Error, ValueError):
+    except configparser.Error, ValueError:
         raise UsageError(f"{path} is not a file of [profiles] with `name = value` lines") from None
     except OSError as error:
         problem = f"cannot be read: {error.strerror}"

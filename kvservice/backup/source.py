@@ -103,7 +103,7 @@ class Source:
         )
         await self._call(self._backup.RecordBackup, request)
 
-    async def snapshot(self, resume: Snapshot | None, offset: int) -> AsyncGenerator[int | Snapshot | bytes, None]:
+    async def snapshot(self, resume: Snapshot | None, offset: int) -> AsyncGenerator[int | Snapshot | bytes]:
         """Yield counts of saved keys as progress, then the snapshot's metadata, then its bytes from ``offset``."""
         request = backup_pb2.ReadSnapshotRequest(resume=msgspec.to_builtins(resume), offset=offset)
         async with aclosing(self._stream(self._backup.ReadSnapshot, request)) as responses:
@@ -113,7 +113,7 @@ class Source:
                 else:
                     yield self._checked(response.content, response.crc32c) or response.keys_saved
 
-    async def log(self, first_index: int) -> AsyncGenerator[Entry, None]:
+    async def log(self, first_index: int) -> AsyncGenerator[Entry]:
         """Yield the committed entries that the node currently has, starting at ``first_index``."""
         request = backup_pb2.ReadLogRequest(first_index=first_index)
         index, pieces = first_index, []
@@ -154,7 +154,7 @@ class Source:
         with self._mapping_errors():
             return await method(request, metadata=self._named, timeout=self._timeout_seconds)
 
-    async def _stream(self, method: Any, request: Message) -> AsyncGenerator[Any, None]:
+    async def _stream(self, method: Any, request: Message) -> AsyncGenerator[Any]:
         await self._require_same_cluster()
         call = method(request, metadata=self._named)
         try:

@@ -30,7 +30,7 @@ def parse_time(text: str, now: datetime) -> int:
     try:
         moment = _moment(_words(text), now)
         first, second = ((moment.replace(fold=fold).astimezone(UTC) - _EPOCH) // _MILLISECOND for fold in (0, 1))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(
             "write a time such as 2026-03-01T14:30:00Z, '2026-03-01 15:30 +01:00', 14:30, '10m ago' or 1772375400"
         ) from None

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
@@ -25,7 +25,6 @@ from kvservice.settings.values import parse_member_name
 if TYPE_CHECKING:
     from kvservice.backup.catalog import Moment
 
-Value = TypeVar("Value")
 
 app = Group()
 backups_app = Group(
@@ -227,7 +226,7 @@ def _time(option: str, text: str) -> int:
     return _parsed(option, partial(parse_time, now=datetime.now(UTC)), text)
 
 
-def _parsed(option: str, parse: Callable[[str], Value], text: str) -> Value:
+def _parsed[Value](option: str, parse: Callable[[str], Value], text: str) -> Value:
     try:
         return parse(text)
     except ValueError as error:

@@ -48,7 +48,7 @@ def absence_of(endpoints: Sequence[str]) -> str:
         try:
             socket.create_connection((address.host, address.port), PROBE_SECONDS).close()
             return ""
-        except (TimeoutError, ValueError):
+        except TimeoutError, ValueError:
             return ""
         except OSError as error:
             absent.append(f"{endpoint} ({str(error.strerror).lower()})")
@@ -71,7 +71,7 @@ def _cause_without_tls(endpoint: str) -> str:
         _handshake(endpoint, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), None).close()
     except ssl.SSLCertVerificationError:
         return "this port speaks TLS; add --tls, or --cacert with the authority of the node's certificate"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass
     return _wrong_port(endpoint)
 
@@ -83,7 +83,7 @@ def _wrong_port(endpoint: str) -> str:
         with socket.create_connection((address.host, address.port), PROBE_SECONDS) as connection:
             connection.sendall(HTTP2_PREFACE)
             port = PORTS_BY_FIRST_BYTE.get(connection.recv(1))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     return f"this is {port}, not the gRPC port; use the node's grpc_addr (port 7400 by default)" if port else ""
 
@@ -98,7 +98,7 @@ def _cause_with_tls(endpoint: str, tls: Tls) -> str:
         if "ALERT" in reason:
             return f"the server refused the TLS handshake ({reason})"
         return "this port does not speak TLS; use the node's grpc_tls_addr, or leave out the TLS options"
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
     with connection:
         if connection.selected_alpn_protocol() != "h2":

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import chain, islice
 from math import isfinite
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 import click
 from click.exceptions import Exit
@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from redan_client import Client, Entry, RangeEntry
 
 
-T = TypeVar("T")
-Listed = TypeVar("Listed", "Entry", "RangeEntry")
 TABLE_ROWS: Final = 1000
 """The default limit of a table, which a person reads, and which is formatted in memory."""
 limit_option = option(
@@ -333,7 +331,7 @@ class Listing:
         """One more than is shown, which tells whether there are more; 0 for all."""
         return self._limit and self._limit + 1
 
-    def cut(self, results: Iterable[T], noun: str) -> list[T]:
+    def cut[T](self, results: Iterable[T], noun: str) -> list[T]:
         """Return the results to show."""
         found = [*islice(results, self.count_to_read or None)]
         if 0 < self._limit < len(found):
@@ -342,7 +340,7 @@ class Listing:
             self._is_partial |= not self._has_own_limit
         return found
 
-    def with_values(self, client: Client, entries: list[Listed]) -> list[Listed]:
+    def with_values[Listed: (Entry, RangeEntry)](self, client: Client, entries: list[Listed]) -> list[Listed]:
         """Read the values that did not fit into the node's pages, unless they are for a table."""
         if not self._is_table:
             return [
@@ -472,7 +470,7 @@ def _entry_as_json(entry: Entry, with_value: bool) -> dict[str, Any]:
     return shown
 
 
-def with_client(
+def with_client[T](
     connection: Connection,
     timeout_seconds: float,
     database: int,

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import time
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from redan_client.calls import Call
 
 
-T = TypeVar("T")
 lease_argument = click.argument("lease", type=click.IntRange(min=1), help="ID of the lease.")
 lease_app = CtlGroup(
     "lease",
@@ -120,6 +119,6 @@ def list_(connection: Connection, output: OutputFormat, timeout: float) -> None:
     print(json.dumps(numbers) if output == "json" else table(("LEASE",), [(str(number),) for number in numbers]))
 
 
-def _call(client: Client, call: Call[T]) -> T:
+def _call[T](client: Client, call: Call[T]) -> T:
     """Send a raw request. The client's public lease methods would revoke the lease when this command exits."""
     return client._run(call)

@@ -112,7 +112,7 @@ class LocalNode:
             connection.request("GET", path)
             response = connection.getresponse()
             return response.read() if response.status == 200 else None
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
         finally:
             connection.close()
@@ -197,7 +197,7 @@ def _as_text(line: str) -> str:
     try:
         fields = json.loads(line)
         words = [fields.pop("level"), fields.pop("event")]
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return line
     words += [f"{name}={value}" for name, value in fields.items() if name not in ("timestamp", "node", "component")]
     return " ".join(words)

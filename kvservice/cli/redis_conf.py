@@ -313,6 +313,6 @@ def _is_local(host: str) -> bool:
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
             probe.bind((host, 0))
-    except (OSError, TypeError):  # TypeError: not a host name
+    except OSError, TypeError:  # TypeError: not a host name
         return False
     return True

@@ -62,7 +62,7 @@ class ClientRequests:
         try:
             async with asyncio.timeout(MEMBER_SECONDS), turn:
                 return decode_replies(await self._peers.peers.inspect(name, TOPIC, MEMBER_SECONDS, request))
-        except (grpc.aio.AioRpcError, OSError, RepliesDamaged):
+        except grpc.aio.AioRpcError, OSError, RepliesDamaged:
             return [no_answer(f"node {name}")]
 
     async def _asked(self, request: bytes) -> bytes:

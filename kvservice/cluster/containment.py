@@ -179,7 +179,7 @@ class Containment:
         self._last_contact[peer] = self._checks
         try:
             self.statuses[peer] = msgpack.decode(digest.containment, type=Status)
-        except (DecodeError, UnicodeDecodeError):
+        except DecodeError, UnicodeDecodeError:
             self.statuses.pop(peer, None)
         self.applied_indexes[peer] = max(digest.covered_index, self.statuses.get(peer, Status()).applied_index)
         self._divergence.receive(peer, digest.covered_index, digest.digest)

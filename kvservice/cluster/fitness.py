@@ -220,7 +220,7 @@ class Fitness:
         """Take a member's condition. One that cannot be decoded counts as none."""
         try:
             condition = msgpack.decode(content, type=Condition)
-        except (DecodeError, UnicodeDecodeError):
+        except DecodeError, UnicodeDecodeError:
             self._peers.pop(peer, None)
             return
         self._peers[peer] = self._checks, condition

@@ -109,7 +109,7 @@ async def _is_on_this_machine(address: HostPort) -> bool:
         return True
     try:
         found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         # In a container network, the name of a node that does not run is unknown.
         return False
     return any(is_own_address(str(HostPort(str(place[0]), address.port))) for *_, place in found)

@@ -385,7 +385,7 @@ class PeerPlane:
                 continue
             try:
                 answer = answer_of(await self.peers.introduce(address, request, ASK_SECONDS))
-            except (grpc.aio.AioRpcError, OSError, ValueError):
+            except grpc.aio.AioRpcError, OSError, ValueError:
                 continue
             # Ignore a lagging member: it may not have learned yet that this node was added.
             least = members.configuration_index + (members.name in members)

@@ -116,7 +116,7 @@ class UserSync:
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
                 answer = await self._peers.peers.inspect(name, TOPIC, ANSWER_SECONDS, revision.to_bytes(8))
-        except (grpc.aio.AioRpcError, OSError):
+        except grpc.aio.AioRpcError, OSError:
             return self._may_leave_out(name, revision)
         return self._take_answer(name, asks_again=answer == ASK_AGAIN)
 

@@ -15,7 +15,7 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from functools import cache, lru_cache
 from itertools import islice
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 from msgspec import Raw
 
@@ -28,11 +28,10 @@ CACHED_PATHS_MAX: Final = 512
 CACHED_BYTES_MAX: Final = 128
 """Together they keep the cache of parsed paths within a few megabytes."""
 
-Test: TypeAlias = Callable[[Tree, Place], bool]
-Operand: TypeAlias = Callable[[Tree, Place], list[Place]]
-Selector: TypeAlias = list[str] | list[int] | slice | Test | None
+type Test = Callable[[Tree, Place], bool]
+type Operand = Callable[[Tree, Place], list[Place]]
+type Selector = list[str] | list[int] | slice | Test | None
 """Names, positions, a range of positions, a filter, or None for every child."""
-Part = TypeVar("Part")
 
 _NAME: Final = r"[A-Za-z0-9_`~+#%$^/:-]+"
 _INTEGER: Final = r"-?(?:0|[1-9][0-9]{0,18})"
@@ -212,7 +211,7 @@ class _Parser:
             return RequestError("invalid JSON path: functions and arithmetic are not supported")
         return RequestError(f"invalid JSON path: syntax error at position {self._at}")
 
-    def _list(self, part: Callable[[], Part], separator: str) -> list[Part]:
+    def _list[Part](self, part: Callable[[], Part], separator: str) -> list[Part]:
         parts = [part()]
         while self._take(separator):
             parts.append(part())

@@ -36,7 +36,7 @@ class SpellingError(RedanError):
 def _compact(text: bytes) -> bytes | None:
     try:
         return msgspec.json.encode(msgspec.json.decode(text))
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
 
 

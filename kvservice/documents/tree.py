@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from abc import ABC
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import msgspec
 from msgspec import Raw
@@ -22,7 +22,7 @@ from kvservice.documents.text import check_limits, check_size, decode, encode, t
 from kvservice.keyspace.pausing import pause
 from kvservice.structures import Document
 
-Place: TypeAlias = tuple[Any, str | int]
+type Place = tuple[Any, str | int]
 """An opened container, and a name or position in it."""
 
 open_object: Final = msgspec.json.Decoder(dict[str, Raw]).decode

@@ -121,7 +121,7 @@ class BackupService:
 
     async def read_snapshot(
         self, request: backup_pb2.ReadSnapshotRequest, context: CallContext
-    ) -> AsyncGenerator[backup_pb2.ReadSnapshotResponse, None]:
+    ) -> AsyncGenerator[backup_pb2.ReadSnapshotResponse]:
         """Stream a new snapshot, or resume an earlier one at an offset."""
         self._authorize(context)
         if request.offset > request.resume.size_bytes:
@@ -147,7 +147,7 @@ class BackupService:
 
     async def read_log(
         self, request: backup_pb2.ReadLogRequest, context: CallContext
-    ) -> AsyncGenerator[backup_pb2.ReadLogResponse, None]:
+    ) -> AsyncGenerator[backup_pb2.ReadLogResponse]:
         """Stream the committed entries, starting at the requested index."""
         self._authorize(context)
         if not request.first_index:

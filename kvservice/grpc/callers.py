@@ -87,7 +87,7 @@ def _named(given: str) -> tuple[bytes, bytes]:
     """Decode basic credentials into name and password. Malformed input gives an empty name, which no user has."""
     try:
         name, _, password = b64decode(given, validate=True).partition(b":")
-    except (Base64Error, ValueError):
+    except Base64Error, ValueError:
         return b"", b""
     return name, password
 

@@ -20,11 +20,11 @@ from asyncio import CancelledError, InvalidStateError, create_task, shield, slee
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager, aclosing, contextmanager, suppress
 from time import perf_counter_ns
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol
 
 import grpc
 from google.protobuf.descriptor import Descriptor, MethodDescriptor
-from google.protobuf.message import DecodeError, Message
+from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
@@ -48,11 +48,10 @@ from kvservice.settings.config import Config
 from kvservice.state_machine.defects import InternalError
 from replication.wiring import unconnected
 
-CallContext: TypeAlias = grpc.aio.ServicerContext[bytes, bytes]
-Request = TypeVar("Request", bound=Message)
-UnaryCall: TypeAlias = Callable[[Any, CallContext], Awaitable["Response"]]
-StreamingCall: TypeAlias = Callable[[Any, CallContext], "AsyncGenerator[Response, None]"]
-BytesCall: TypeAlias = Callable[[CallContext], Awaitable[None]]
+type CallContext = grpc.aio.ServicerContext[bytes, bytes]
+type UnaryCall = Callable[[Any, CallContext], Awaitable["Response"]]
+type StreamingCall = Callable[[Any, CallContext], "AsyncGenerator[Response]"]
+type BytesCall = Callable[[CallContext], Awaitable[None]]
 
 
 class Response(Protocol):

@@ -143,7 +143,7 @@ class ChangeFeedService:
     def _limit_history(self, _fields: frozenset[str]) -> None:
         self._history.bytes_max = self._backend.this_node.budget.bounded("watch_history_bytes")
 
-    async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[FeedResponse, None]:
+    async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[FeedResponse]:
         """Stream changes until the client disconnects."""
         scope, pause_seconds = self._scope_of(request), _pause_of(request)
         session = self._backend.session(context)

@@ -8,7 +8,7 @@ Leaves to the caller: checking existence, arity and key sizes, which dispatch do
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
@@ -23,8 +23,6 @@ from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
 from redan.kv.v1 import kv_pb2
 
-Choice = TypeVar("Choice", bound=int)
-T = TypeVar("T")
 CLIENT_SUBCOMMANDS: Final = frozenset((b"LIST", b"KILL", b"PAUSE", b"UNPAUSE", b"HELP"))
 """Subcommands of CLIENT that are not about the caller's own connection."""
 
@@ -155,7 +153,7 @@ def check_values(values: list[bytes], field: str, config: Config) -> list[bytes]
     return values
 
 
-def known(choices: Mapping[Choice, T], choice: Choice, field: str) -> T:
+def known[Choice: int, T](choices: Mapping[Choice, T], choice: Choice, field: str) -> T:
     """Look up an enum value in ``choices``. Raise InvalidField if it is unknown."""
     if choice not in choices:
         raise InvalidField(field, f"{choice} is not known to this node")

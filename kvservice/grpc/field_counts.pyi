@@ -1,8 +1,6 @@
-from typing import TypeAlias
-
 from google.protobuf.descriptor import Descriptor
 
-_Layout: TypeAlias = dict[int, _Layout | None]
+type _Layout = dict[int, _Layout | None]
 
 def layout_of(message: Descriptor) -> _Layout:
     """Return, by field number, the layout of each nested message, and None for a list of numbers.

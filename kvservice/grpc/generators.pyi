@@ -1,8 +1,5 @@
 from collections.abc import Generator
-from typing import Any, TypeVar
+from typing import Any
 
-_Yielded = TypeVar("_Yielded")
-_Returned = TypeVar("_Returned")
-
-def resume(generator: Generator[_Yielded, Any, _Returned], value: object) -> _Yielded | _Returned:
+def resume[Yielded, Returned](generator: Generator[Yielded, Any, Returned], value: object) -> Yielded | Returned:
     """Send a value to a generator, and return what it yields or returns."""

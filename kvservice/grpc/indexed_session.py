@@ -12,13 +12,13 @@ from __future__ import annotations
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.status import UniqueIds
 from kvservice.node.this_node import ThisNode
-from kvservice.protocol.collecting_session import CollectingSession, Submission
+from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.machine import Machine
 
 
-class IndexedSession(CollectingSession[Submission]):
+class IndexedSession[Submission](CollectingSession[Submission]):
     """A session that knows at which log index the first command of a submission has run."""
 
     def __init__(

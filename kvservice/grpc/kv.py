@@ -202,9 +202,7 @@ class KeyValueService:
         caller.index = page.log_index
         return {"entries": page.entries, "next_page_token": token_of(self._backend, query, page.cursor)}
 
-    async def scan_stream(
-        self, request: kv_pb2.ScanStreamRequest, context: CallContext
-    ) -> AsyncGenerator[Response, None]:
+    async def scan_stream(self, request: kv_pb2.ScanStreamRequest, context: CallContext) -> AsyncGenerator[Response]:
         """SCAN to the end. Empty pages are skipped, except for the last, which marks the end."""
         query = scan_query_of(request, self._backend)
         session = self._backend.session(context, request.read_mode)

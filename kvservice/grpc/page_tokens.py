@@ -35,7 +35,7 @@ def place_in(backend: Backend, token: str, asked: bytes) -> bytes:
         return b""
     try:
         raw = urlsafe_b64decode(token + "=" * (-len(token) % 4))
-    except (ValueError, Base64Error):
+    except ValueError, Base64Error:
         raise InvalidField("page_token", "is not a page token") from None
     if raw and raw[0] != VERSION:
         raise InvalidField("page_token", "is of an unknown version; start again with the first page")

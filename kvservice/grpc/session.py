@@ -13,7 +13,7 @@ from asyncio import AbstractEventLoop, Future, Task, current_task
 from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from math import inf
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, cast
 
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.status import Timers, UniqueIds
@@ -32,9 +32,8 @@ from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
 from redan.kv.v1 import kv_pb2
 
-Result = TypeVar("Result")
-Step: TypeAlias = Args | Callable[["ApiSession"], Awaitable[Any]]
-Steps: TypeAlias = Generator[Step, Any, Result]
+type Step = Args | Callable[["ApiSession"], Awaitable[Any]]
+type Steps[Result] = Generator[Step, Any, Result]
 """Yields commands, and is sent their replies (grpc/steps)."""
 
 RESPONSE_SHARE: Final = 0.1
@@ -207,7 +206,7 @@ class ApiSession(IndexedSession[Submitted]):
         """Submit a non-empty list of non-empty commands, and return the future of their replies."""
         return self.submit(commands).replies
 
-    async def follow(self, steps: Steps[Result]) -> Result:
+    async def follow[Result](self, steps: Steps[Result]) -> Result:
         """Run the steps of a declaration in the session's database and read mode, and return their result."""
         result = None
         while True:

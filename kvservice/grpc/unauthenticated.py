@@ -201,7 +201,7 @@ class UnauthenticatedCalls(grpc.aio.ServerInterceptor):
             if self._router.is_forwarding:
                 async with self._limited(context, is_public=False):
                     await await_new_password(self._permissions, self._catch_up, authorization, address)
-        except (RedanError, asyncio.CancelledError):
+        except RedanError, asyncio.CancelledError:
             # The caller has learnt that the password was not accepted, so the attempt must be recorded.
             with suppress(RedanError):
                 check()

@@ -8,14 +8,14 @@ Leaves to the caller: checking permissions for Activity, KeySurvey and SnapshotL
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from msgspec import UNSET, Struct, UnsetType
 
 from kvservice.node.shard_summary import ShardsSummary
 
-Level: TypeAlias = Literal["attention", "down"]
-State: TypeAlias = Literal["well", "attention", "down"]
+type Level = Literal["attention", "down"]
+type State = Literal["well", "attention", "down"]
 
 
 class ClusterName(Struct, frozen=True):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
@@ -14,7 +14,7 @@ from kvservice.health.traffic import NO_TRAFFIC, Traffic
 from kvservice.node.shard_summary import ShardsSummary
 from kvservice.state_machine.tables.imports import RunningImport
 
-Supervisor: TypeAlias = Literal["systemd", "kubernetes", ""]
+type Supervisor = Literal["systemd", "kubernetes", ""]
 
 WORKING_SYNC_SECONDS: Final = 2
 """The longest sync that counts as slow but working."""

@@ -14,7 +14,7 @@ from heapq import nlargest
 from operator import attrgetter
 from pathlib import Path
 from time import monotonic
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc
 from msgspec import DecodeError, msgpack
@@ -32,8 +32,6 @@ ASK_SECONDS: Final = 2.0
 ROWS_MAX: Final = 100
 """Limit on slow commands and on clients. SLOWLOG and CLIENT LIST show all of them."""
 TEXT_BYTES_MAX: Final = 300
-
-Answer = TypeVar("Answer")
 
 
 class Inspection:
@@ -66,7 +64,7 @@ class Inspection:
         parts, not_asked = await self._ask_all("snapshots", list[SnapshotRow])
         return SnapshotList(sorted([row for part in parts for row in part], key=lambda row: -row.time), not_asked)
 
-    async def _ask_all(self, topic: str, kind: type[Answer]) -> tuple[list[Answer], list[str]]:
+    async def _ask_all[Answer](self, topic: str, kind: type[Answer]) -> tuple[list[Answer], list[str]]:
         """Return the members' responses, and the names of the members that gave none."""
         names = sorted({self._members.name, *self._members.configuration.members})
         for name in names:
@@ -90,7 +88,7 @@ class Inspection:
                     return await self._topics[topic](b"")
                 is_there = self._peers.liveness.is_up(name)
                 return await self._peers.peers.inspect(name, topic, ASK_SECONDS) if is_there else b""
-        except (grpc.aio.AioRpcError, OSError):
+        except grpc.aio.AioRpcError, OSError:
             return b""
         finally:
             del self._calls[name, topic]

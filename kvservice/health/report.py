@@ -127,5 +127,5 @@ def decode_report(content: bytes) -> Report | None:
     """Decode a report. Return None if it is empty or cannot be parsed."""
     try:
         return msgpack.decode(content, type=Report)
-    except (DecodeError, UnicodeDecodeError):
+    except DecodeError, UnicodeDecodeError:
         return None

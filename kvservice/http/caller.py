@@ -152,7 +152,7 @@ class Caller(HttpToolsProtocol):
 
     # -- parsing ------------------------------------------------------------------------------------------------------
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         """Start the timeout of a request at its first byte."""
         if self.is_idle:
             self.since_s = self.loop.time()

@@ -1,7 +1,7 @@
 """Places on the globe: their distances, and their geohashes."""
 
 from collections.abc import Callable
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 UNITS_M: Final[dict[bytes, float]]
 EARTH_RADIUS_M: Final[float]
@@ -11,8 +11,8 @@ LONGITUDE_MAX: Final[float]
 LATITUDE_MAX: Final[float]
 """The limit of the Web Mercator projection, at which its map is a square."""
 
-_Function: TypeAlias = Callable[[float], float]
-_Exact: TypeAlias = tuple[_Function, _Function, _Function] | None
+type _Function = Callable[[float], float]
+type _Exact = tuple[_Function, _Function, _Function] | None
 """Sine, cosine and arcsine, in radians; None for those of the C library."""
 
 class _Shape(Protocol):

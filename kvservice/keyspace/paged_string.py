@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from io import BytesIO
-from typing import Final, TypeAlias, overload
+from typing import Final, overload
 
 import msgspec
 
@@ -129,7 +129,7 @@ class PagedString(msgspec.Struct, gc=False, eq=False):
         return self._pages.free(blocks // BLOCKS_PER_PAGE + 1)
 
 
-RawString: TypeAlias = bytearray | PagedString
+type RawString = bytearray | PagedString
 """A string that may be changed in place: Redis's raw encoding."""
 
 

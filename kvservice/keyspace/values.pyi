@@ -1,12 +1,12 @@
 """Values of the keyspace, and what they cost in memory."""
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvservice.keyspace.paged_string import PagedString
 from kvservice.structures import Collection, Document
 
-StringValue: TypeAlias = bytes | bytearray | int | PagedString
-Value: TypeAlias = StringValue | Collection | Document
+type StringValue = bytes | bytearray | int | PagedString
+type Value = StringValue | Collection | Document
 
 STRING_TYPES: Final[tuple[type[bytes], type[int], type[bytearray], type[PagedString]]]
 FREED_IN_PARTS: Final[frozenset[type]]

@@ -7,7 +7,7 @@ record is never delayed by an idle socket.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from kvservice.migration.errors import TruncatedError
 from kvservice.rdb.file import Skip
@@ -18,8 +18,6 @@ RECORD_BYTES_MAX: Final = 513 * 1024 * 1024
 """Redis's longest string and its key. A greater length is damage."""
 LINE_BYTES_MAX: Final = 64 * 1024
 """Redis's limit for an inline request."""
-
-Parsed = TypeVar("Parsed")
 
 
 class Buffer:
@@ -42,7 +40,7 @@ class Buffer:
         self._fill(size)
         return self.content[self.at : self.at + size]
 
-    def parse(self, parser: Callable[[bytes, int], tuple[Parsed, int]]) -> Parsed:
+    def parse[Parsed](self, parser: Callable[[bytes, int], tuple[Parsed, int]]) -> Parsed:
         """Consume what a parser reads, and return its result. Raise BadPayload, TruncatedError."""
         while True:
             try:

@@ -57,7 +57,7 @@ class CommandReader:
                 elif name == b"SELECT":
                     try:
                         database = _number(args[1])
-                    except (BadPayload, IndexError):
+                    except BadPayload, IndexError:
                         raise _damaged(offset + len(encode_commands(commands[: commands.index(args)]))) from None
                 elif name in (b"MULTI", b"EXEC"):
                     is_in_multi = name == b"MULTI"
@@ -98,7 +98,7 @@ def _one_command(buffer: Buffer) -> list[list[bytes]]:
             return []
         args = [buffer.parse(bulk_at) for _ in range(buffer.parse(_count_at))]
         return [[args[0].upper(), *args[1:]]]
-    except (BadPayload, IndexError):
+    except BadPayload, IndexError:
         raise _damaged(offset) from None
 
 

@@ -115,7 +115,7 @@ def _named_in(manifest: Path) -> list[Path]:
             fields = dict(zip(words[::2], words[1::2], strict=True))
             # with_name refuses a path, so a manifest cannot name a file outside its directory.
             by_type[fields["type"]].append(manifest.with_name(fields["file"]))
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             raise MigrationError(f"{manifest}: line {number} is not `file NAME seq NUMBER type b|i|h`") from None
     if len(by_type["b"]) > 1 or not (by_type["b"] or by_type["i"]):
         raise MigrationError(f"{manifest}: it must list at least one file, and at most one base file")

@@ -353,7 +353,7 @@ class Importer:
                 raise
             try:
                 hold.close()
-            except (RedanError, MigrationError):
+            except RedanError, MigrationError:
                 self.display.say(incomplete)
                 raise
         others = f"libraries: {loader.libraries}, commands: {loader.commands:,}"
@@ -410,7 +410,7 @@ class Importer:
             _end_records(targets, importer)
         except RequestError:
             pass  # another import has taken its place
-        except (RedanError, KeyboardInterrupt):
+        except RedanError, KeyboardInterrupt:
             if job.address:
                 self.display.say(f"the cluster still records the import, so keys do not expire; {HOW_TO_END}")
 

@@ -36,7 +36,7 @@ def creation_words(info: Any) -> list[bytes]:
         if b"stopwords_list" in parts:
             words += _counted(b"STOPWORDS", parts[b"stopwords_list"])
         words += [b"SCHEMA", *chain.from_iterable(map(_field_words, parts[b"attributes"]))]
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         raise RequestError(UNREADABLE) from None
     if not all(isinstance(word, bytes) for word in words):
         raise RequestError(UNREADABLE)

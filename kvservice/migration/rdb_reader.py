@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kvservice.commands.generic.dump import crc64
 from kvservice.migration.buffer import Buffer
@@ -87,7 +87,6 @@ class Refusal(NamedTuple):
 
 
 Part = Keys | Piece | Library | Refusal
-Group = TypeVar("Group")
 
 MEMBER_EXPIRY: Final = b"keydb-subexpire-key"
 """KeyDB writes this auxiliary field after a key, for each member that EXPIREMEMBER has given a time."""
@@ -362,7 +361,7 @@ class RdbReader:
         self._take(skips[tag])
 
 
-def split_keys(keys: Keys, group_of: Callable[[bytes], Group]) -> Iterator[tuple[Group, Keys]]:
+def split_keys[Group](keys: Keys, group_of: Callable[[bytes], Group]) -> Iterator[tuple[Group, Keys]]:
     """Split a batch into one for each group of its keys."""
     records, at = keys.records, 0
     found: dict[Group, list[bytes]] = {}

@@ -130,7 +130,7 @@ class Replica:
         """Return whether the source has few writes that the loader lacks. Runs in the thread of the drain."""
         try:
             return int(self._source.info()["master_repl_offset"]) - self._offset <= HELD_BYTES_MAX
-        except (OSError, MigrationError, KeyError, ValueError):
+        except OSError, MigrationError, KeyError, ValueError:
             return False
 
     def first_copy(self, spool: BinaryIO | None) -> Iterator[Part]:
@@ -147,7 +147,7 @@ class Replica:
             reader = RdbReader(buffer, keep)
             yield from self._with_progress(reader, buffer, title, int(start[1]) if start[1] else None)
             buffer.take(fixed(len(start[2] or "")))
-        except (TruncatedError, ConnectionResetError):
+        except TruncatedError, ConnectionResetError:
             raise MigrationError(
                 "it closed the connection during the copy; its log says why (client-output-buffer-limit?)"
             ) from None
@@ -291,7 +291,7 @@ class Replica:
             with closing(Link(self._source)) as link:
                 link.ask("FAILOVER", "ABORT")
             self._display.say("FAILOVER on the source chose this import, which cannot be a primary; aborted it")
-        except (OSError, MigrationError):
+        except OSError, MigrationError:
             if not self._has_named_failover:
                 self._display.say("FAILOVER on the source chose this import; it takes no writes until FAILOVER ABORT")
             self._has_named_failover = True

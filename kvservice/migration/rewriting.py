@@ -46,7 +46,7 @@ def rewritten(args: Command, now_ms: int) -> list[Command]:
     rewrite = _REWRITES.get(args[0])
     try:
         return [args] if rewrite is None else rewrite(args, now_ms)
-    except (IndexError, ValueError, RequestError):
+    except IndexError, ValueError, RequestError:
         return [args]
 
 

@@ -83,7 +83,7 @@ def slot_of_write(args: Command) -> int:
     """Return the slot of a command of Redis; NO_SLOT if it has no keys, or keys in several slots."""
     try:
         slots = {slot_of_command(_table().spec_for(each), each) for each in rewritten(args, 0)}
-    except (CrossSlot, NotWithShards):
+    except CrossSlot, NotWithShards:
         return NO_SLOT
     except RequestError:
         slots = set()

@@ -10,7 +10,7 @@ import resource
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.lazy_free import waiting_bytes, waiting_keys
@@ -30,18 +30,15 @@ if TYPE_CHECKING:
     from kvservice.node.components import MemberView
     from kvservice.node.this_node import ThisNode
 
-Value: TypeAlias = int | float | str | None
+type Value = int | float | str | None
 """None means that there is nothing to report now."""
-Parts: TypeAlias = Mapping[str, Value]
+type Parts = Mapping[str, Value]
 
 TTL_SAMPLES: Final = 64
 """avg_ttl is the mean of this many keys. Some tools call INFO every second, so it must not scan all keys."""
 
 
-Result = TypeVar("Result")
-
-
-class _Once(Generic[Result]):
+class _Once[Result]:
     """A cached property without the lock that Python 3.11 takes, which costs more than most of these values."""
 
     def __init__(self, compute: Callable[[Any], Result]) -> None:

@@ -481,7 +481,7 @@ class _LogState:
         try:
             getattr(self.logger, level)(str(event), **{**fields, **head})  # head is not to be replaced
             self.stream.flush()
-        except (OSError, ValueError):  # ValueError: the stream is closed
+        except OSError, ValueError:  # ValueError: the stream is closed
             return
 
 

@@ -80,6 +80,6 @@ def _library() -> ctypes.CDLL | None:
         library.uv_metrics_idle_time.argtypes = (ctypes.c_void_p,)
         library.uv_metrics_info.argtypes = (ctypes.c_void_p, ctypes.c_void_p)
         library.uv_loop_configure.argtypes = (ctypes.c_void_p, ctypes.c_int)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
     return library

@@ -13,20 +13,18 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, TypeVarTuple
+from typing import Any, Final
 
 import uvloop
 
 GRPC_CALLBACK: Final = "PollerCompletionQueue._handle_events"
 WAKEUPS_MAX: Final = 4096
 
-Arguments = TypeVarTuple("Arguments")
-
 
 class EventLoop(uvloop.Loop):
     """An event loop that keeps the wakeup socket of grpc.aio from filling up."""
 
-    def add_reader(self, fd: Any, callback: Callable[[*Arguments], Any], *args: *Arguments) -> None:
+    def add_reader[*Arguments](self, fd: Any, callback: Callable[[*Arguments], Any], *args: *Arguments) -> None:
         """Call ``callback`` whenever ``fd`` is readable."""
         name = getattr(getattr(callback, "func", None), "__qualname__", None)
         if name == GRPC_CALLBACK and isinstance(fd, socket.socket):

@@ -7,17 +7,14 @@ Leaves to subclasses: what to do with a completed submission, and with the outst
 from __future__ import annotations
 
 from collections import deque
-from typing import Generic, TypeVar
 
 from kvservice.errors import RedanError
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import SHARED_BYTES_MIN, memory_of, size_of
 from kvservice.protocol.session import Session
 
-Submission = TypeVar("Submission")
 
-
-class CollectingSession(Session, Generic[Submission]):
+class CollectingSession[Submission](Session):
     """Regroups replies by submission; they may be delivered in parts, or for several submissions at once."""
 
     def __init__(self, session_id: int, address: str, local_address: str, created_s: float) -> None:

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Iterator, MutableMapping, Sequence
 from itertools import count
 from operator import attrgetter
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from kvservice.protocol.glob import Matches, literal_start, matcher
 
@@ -22,13 +22,12 @@ CACHED_NAME_BYTES_MAX: Final = 128
 CACHED_MATCHES_MAX: Final = 4
 """So the cache of a ``PatternIndex`` takes about 1 MB at most."""
 
-V = TypeVar("V")
 
 _CLASS_OR_ESCAPE: Final = re.compile(rb"[\[\\]")
 _WILDCARD: Final = re.compile(rb"[*?]")
 
 
-class PrefixIndex(MutableMapping[bytes, V]):
+class PrefixIndex[V](MutableMapping[bytes, V]):
     """A mapping whose keys are prefixes."""
 
     def __init__(self) -> None:
@@ -71,7 +70,7 @@ class PrefixIndex(MutableMapping[bytes, V]):
         return len(self.by_prefix)
 
 
-class _Glob(Generic[V]):
+class _Glob[V]:
     """One entry of a ``PatternIndex``."""
 
     __slots__ = ("_matches", "literal", "number", "pattern", "value")
@@ -92,7 +91,7 @@ class _Glob(Generic[V]):
         return self._matches(name)
 
 
-class PatternIndex(MutableMapping[bytes, V]):
+class PatternIndex[V](MutableMapping[bytes, V]):
     """A mapping whose keys are glob patterns."""
 
     def __init__(self) -> None:

@@ -219,7 +219,7 @@ def _read_whole(chunk: bytes) -> list[Args] | None:
             return None
         # The join raises TypeError unless every argument is bytes.
         b"".join(chain.from_iterable(commands))
-    except (hiredis.HiredisError, TypeError):
+    except hiredis.HiredisError, TypeError:
         return None
     _idle_readers.append(reader)
     return commands
@@ -254,7 +254,7 @@ def _read_prefix(chunk: bytes) -> tuple[list[Args], bytes]:
         reader.feed(chunk)
         commands: list[Args] = list(iter(reader.gets, False))
         encoded = encode_commands(commands)
-    except (hiredis.HiredisError, TypeError):
+    except hiredis.HiredisError, TypeError:
         return [], b""
     if not all(commands) or not chunk.startswith(encoded):
         return [], b""

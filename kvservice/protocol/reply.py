@@ -13,7 +13,7 @@ Reference: RESP3 specification.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvservice.errors import RedanError, forget_frames
 
@@ -209,7 +209,7 @@ class DeferredReply:
     __slots__ = ()
 
 
-Reply: TypeAlias = (
+type Reply = (
     bytes | int | float | bool | Status | ErrorReply | Verbatim | NullArray | list["Reply"] | dict["Reply", "Reply"]
     | DeferredReply | None
 )  # fmt: skip

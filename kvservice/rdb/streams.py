@@ -327,7 +327,7 @@ def any_node(first_id: int, listpack: bytes, *, is_strict: bool) -> Node:
             if not flags & DELETED:
                 ids.append(last_id)
                 bodies.append(body_of(entry))
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         raise BadPayload from None
     if is_strict and (not ids or (len(ids), had) != (count, count + deleted)):
         raise BadPayload

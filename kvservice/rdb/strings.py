@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from struct import Struct
-from typing import Final, TypeVar
+from typing import Final
 
 from kvservice.keyspace.values import compact
 from kvservice.rdb import compiled
@@ -27,7 +27,6 @@ LENGTH_64: Final = 0x81
 INTEGERS: Final = {INT8: Struct("<b"), INT16: Struct("<h"), INT32: Struct("<i")}
 
 Scored = tuple[bytes, float]
-Found = TypeVar("Found")
 
 
 class BadPayload(ValueError):  # noqa: N818 - becomes RequestError where the command is known
@@ -126,7 +125,7 @@ def scored_at(body: bytes, position: int, count: int) -> tuple[list[Scored], int
     return _read(compiled.scored_at, body, position, count)
 
 
-def _read(read: Callable[[bytes, int, int], Found], body: bytes, position: int, count: int) -> Found:
+def _read[Found](read: Callable[[bytes, int, int], Found], body: bytes, position: int, count: int) -> Found:
     if count > len(body) - position:
         raise BadPayload  # each takes a byte at least
     try:

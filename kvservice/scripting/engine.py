@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable
 from functools import cache
 from pathlib import Path
 from time import process_time_ns
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from kvservice.commands.scripting.shebang import body_of, library_name
 from kvservice.errors import RedanError, RequestError, ScriptStopped
@@ -32,7 +32,7 @@ from kvservice.scripting.values import Call, error_reply_of
 from kvservice.state_machine.tables.functions import FunctionDetails, Library
 from kvservice.state_machine.tables.scripts import script_digest
 
-Log: TypeAlias = Callable[[int, bytes], None]
+type Log = Callable[[int, bytes], None]
 """Takes a message of ``redis.log``: a level from 0 (debug) to 3 (warning), and a text."""
 
 NO_MEMORY: Final = "not enough memory"

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache
 from itertools import chain
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from kvservice import errors
 from kvservice.errors import RedanError, RequestError
@@ -29,7 +29,7 @@ from kvservice.protocol.reply import (
     Verbatim,
 )
 
-Call: TypeAlias = Callable[[list[bytes], int], Reply]
+type Call = Callable[[list[bytes], int], Reply]
 """Runs a command of a script, and returns the reply that a client with this RESP version would get."""
 LuaValue = Any
 """Bytes, a number, a boolean, None, or a list or a dict that stands for a table."""

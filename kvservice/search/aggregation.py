@@ -14,7 +14,7 @@ from array import array
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from math import inf, isnan, nan
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -47,8 +47,6 @@ UNITS_PER_SORT_KEY: Final = 3
 _INVERTED: Final = bytes(reversed(range(256)))
 _NULL, _NUMBER, _TEXT, _MISSING = range(4)
 """The ascending order of the kinds of values."""
-
-Item = TypeVar("Item")
 
 
 class _Result(NamedTuple):
@@ -321,7 +319,7 @@ class Aggregation:
         return first
 
 
-def _drained(items: list[Item]) -> Iterator[Item]:
+def _drained[Item](items: list[Item]) -> Iterator[Item]:
     """Yield the items of a list while emptying it, so that they are not all freed in one long step."""
     items.reverse()
     while items:

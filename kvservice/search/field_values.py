@@ -7,7 +7,7 @@ FT.DROPINDEX DD depends on it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, TypeAlias, cast
+from typing import Final, cast
 
 from msgspec import json
 
@@ -22,7 +22,7 @@ from kvservice.search.definitions import GEO, NUMERIC, TAG, TEXT, VECTOR, Field,
 from kvservice.search.work import Work
 from kvservice.structures import Document, ExpiringHash, Hash
 
-Values: TypeAlias = list[bytes] | list[float]
+type Values = list[bytes] | list[float]
 """Of one field: texts, packed vectors, numbers, or longitudes and latitudes in turn."""
 
 ROW_BYTES_MAX: Final = 16 << 20

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import chain, pairwise
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 from pyroaring import BitMap
@@ -87,7 +87,7 @@ class WordGroup(NamedTuple):
     """If given, the words add only to the scores of the rows that it returns."""
 
 
-Words: TypeAlias = tuple[Word | WordGroup, ...]
+type Words = tuple[Word | WordGroup, ...]
 
 
 class Filter(NamedTuple):

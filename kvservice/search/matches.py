@@ -14,7 +14,7 @@ from heapq import merge
 from itertools import islice
 from math import inf, isnan
 from sys import float_info
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 import numpy as np
 from pyroaring import BitMap
@@ -38,7 +38,7 @@ SELECTED_MAX: Final = 16_384
 PLACE_BYTES: Final = 150
 UNITS_PER_PLACE: Final = 2
 
-Place: TypeAlias = tuple[int, float | bytes, bytes, int]
+type Place = tuple[int, float | bytes, bytes, int]
 """What is compared of a row: 0 unless it lacks a value, its value or text, its key, and its number."""
 
 

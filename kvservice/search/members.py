@@ -11,15 +11,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 from operator import attrgetter
-from typing import Final, TypeAlias
+from typing import Final
 
 from msgspec import UNSET, Struct, defstruct, json
 
 from kvservice.documents.paths import Step
 
-Chain: TypeAlias = tuple[str, ...]
+type Chain = tuple[str, ...]
 """The names that lead to a member: ``("a", "b")`` for ``$.a.b``."""
-MemberReader: TypeAlias = Callable[[bytes], tuple[object, ...]]
+type MemberReader = Callable[[bytes], tuple[object, ...]]
 """Takes the text of a document, and returns the member at each chain, or UNSET."""
 
 QUICK_BYTES: Final = 16 * 1024

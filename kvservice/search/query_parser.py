@@ -40,7 +40,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping
 from math import inf
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from kvservice.errors import RequestError, SearchError
 from kvservice.search.arguments import Arguments, count_in, number_in, shown, unsupported
@@ -90,7 +90,7 @@ VECTOR_TUNING: Final = ("EF_RUNTIME", "EPSILON", "HYBRID_POLICY", "BATCH_SIZE", 
 
 UNKNOWN_FIELD: Final = Filter(NOTHING.select)
 """In dialect 1 it matches nothing, and neither does its negation."""
-TextColumns: TypeAlias = list[Column] | None
+type TextColumns = list[Column] | None
 """The fields in which words are looked for; None for all TEXT fields."""
 
 _AFTER_EXPRESSION: Final = (b"", b")", b"=")
@@ -128,7 +128,7 @@ class _List(NamedTuple):
     parts: list[Filter]
 
 
-_Part: TypeAlias = Filter | _List | None
+type _Part = Filter | _List | None
 
 
 class Query:

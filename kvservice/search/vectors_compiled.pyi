@@ -1,8 +1,9 @@
 """Distances between vectors. search/vectors has the rules."""
 
+from collections.abc import Buffer
+
 import numpy as np
 from numpy.typing import NDArray
-from typing_extensions import Buffer
 
 from kvservice.search.definitions import VectorFormat
 

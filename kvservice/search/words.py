@@ -16,7 +16,6 @@ STOP_WORDS: Final = frozenset(
     b"a an and are as at be but by for if in into is it no not of on or such that the their then there these they this "
     b"to was will with".split()
 )
-# A group that repeats possessively must be atomic: Python 3.11.2 (Debian 12) keeps what a failed repetition has read.
 WORD: Final = rb"(?>[0-9A-Za-z_\x80-\xff]{1,64}+|\\[\x00-\xff]){1,256}+"
 """Punctuation separates words unless it is escaped. The bounds keep the time for one match short."""
 STEMMED_BYTES_MAX: Final = 47

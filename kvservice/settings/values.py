@@ -49,7 +49,7 @@ class HostPort(NamedTuple):
         return (self.host, *self.others)
 
     @property
-    def first(self) -> "HostPort":
+    def first(self) -> HostPort:
         """The first address, which is the one advertised to others."""
         return HostPort(self.host, self.port)
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from persistence.disk import OpenMode
 from persistence.errors import DiskFailed
@@ -28,7 +28,6 @@ ENOENT: Final = 2
 EIO: Final = 5
 ENOSPC: Final = 28
 
-Named = TypeVar("Named")
 DiskContent = tuple[frozenset[Path], dict[Path, bytes]]
 KeepSector = Callable[[], bool]
 """Whether a power cut keeps the next sector that was written but not synced."""
@@ -352,7 +351,7 @@ class SimulatedDisk:
     def _rename_tree(self, source: Path, target: Path | None) -> None:
         """Move a directory, or remove it if there is no target."""
 
-        def moved(names: dict[Path, Named]) -> dict[Path, Named]:
+        def moved[Named](names: dict[Path, Named]) -> dict[Path, Named]:
             outside = {path: named for path, named in names.items() if not path.is_relative_to(source)}
             if target is None:
                 return outside

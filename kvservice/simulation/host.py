@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar, get_args
+from typing import Any, NamedTuple, Protocol, get_args
 
 from kvservice.settings.config import ReadMode
 from kvservice.simulation.clients import Client, ClientSession
@@ -82,10 +82,7 @@ class HostedProcess(Protocol):
         """Forget a connection that its client has closed."""
 
 
-P = TypeVar("P", bound=HostedProcess)
-
-
-class Host(Generic[P]):
+class Host[P: HostedProcess]:
     """A simulated machine. ``has_log``: a log was created on its disk. ``is_damaged``: the disk has lost data."""
 
     def __init__(
@@ -273,7 +270,7 @@ class Host(Generic[P]):
         self.disk.cut_power_at(1 + self.random.randrange(3), after=self.random.random() < 0.5)
         try:
             process.write_queued()
-        except (PowerCut, StorageError):
+        except PowerCut, StorageError:
             return
 
     def _end(self, *, resets: bool) -> None:

@@ -30,7 +30,7 @@ BATCHES: Final = 60
 COUNTER: Final = b"imported:count"
 ELEMENTS: Final = b"first", b"second", b"third"
 
-Steps = Generator[list[bytes], Reply, None]
+Steps = Generator[list[bytes], Reply]
 """Yields commands and gets their replies."""
 
 

@@ -25,7 +25,7 @@ PATTERN: Final = b"*listed"
 SCRIPTS_MAX: Final = 300
 """Fewer than the script cache holds."""
 
-Conversation = Generator[list[bytes], Any, None]
+Conversation = Generator[list[bytes], Any]
 """Yields a command and gets its reply."""
 
 

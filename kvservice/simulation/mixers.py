@@ -38,7 +38,7 @@ from kvservice.simulation.scripters import COMMANDS, arguments_for
 from kvservice.state_machine.tables.request_ids import prefix_for
 
 Commands = list[list[bytes]]
-Conversation = Generator[Commands, list[Reply], None]
+Conversation = Generator[Commands, list[Reply]]
 """Yields the commands of a round trip and gets their replies."""
 
 PARTS_MAX: Final = 4

@@ -14,7 +14,6 @@ from types import coroutine
 from typing import Final
 
 from kvservice.simulation.clock import VirtualClock
-from kvservice.snapshots.scheduler import Parameters, Result
 
 WORK_SECONDS: Final = (0.001, 0.001, 0.001, 0.025)
 """Virtual time stands still within an event, so each clock read adds one of these. The last ends a work slice."""
@@ -23,7 +22,7 @@ WAIT_SECONDS_MAX: Final = 0.01
 
 
 @coroutine
-def _wait(seconds: float) -> Generator[float, None, None]:
+def _wait(seconds: float) -> Generator[float]:
     yield seconds
 
 
@@ -54,7 +53,7 @@ class SimulatedScheduler:
             self._has_ended = True
             raise
 
-    async def in_thread(
+    async def in_thread[**Parameters, Result](
         self, work: Callable[Parameters, Result], /, *args: Parameters.args, **kwargs: Parameters.kwargs
     ) -> Result:
         """Stand in for a worker thread: yield to other events, then call the function."""

@@ -8,10 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from time import perf_counter
-from typing import Final, ParamSpec, Protocol, TypeVar
-
-Parameters = ParamSpec("Parameters")
-Result = TypeVar("Result")
+from typing import Final, Protocol
 
 
 class Scheduler(Protocol):
@@ -23,7 +20,7 @@ class Scheduler(Protocol):
     async def sleep(self, seconds: float) -> None:
         """Let other work run for so long; with 0, for one turn."""
 
-    async def in_thread(
+    async def in_thread[**Parameters, Result](
         self, work: Callable[Parameters, Result], /, *args: Parameters.args, **kwargs: Parameters.kwargs
     ) -> Result:
         """Call a function that blocks, while other work runs."""
@@ -40,7 +37,7 @@ class EventLoopScheduler:
         """Let other work run for so long; with 0, for one turn."""
         await asyncio.sleep(seconds)
 
-    async def in_thread(
+    async def in_thread[**Parameters, Result](
         self, work: Callable[Parameters, Result], /, *args: Parameters.args, **kwargs: Parameters.kwargs
     ) -> Result:
         """Call a function that blocks, while other work runs."""

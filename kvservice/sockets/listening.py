@@ -71,7 +71,7 @@ def accept_clients(
         for _ in range(limit.begin_turn()):
             try:
                 connected, address = listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as error:
                 # Out of file descriptors. The client stays in the kernel's backlog; retry later instead of spinning.

@@ -8,7 +8,7 @@ from __future__ import annotations
 from copy import copy
 
 from kvservice.protocol.reply import Reply
-from kvservice.state_machine.tables.registry import StateTable, StateTables, Table
+from kvservice.state_machine.tables.registry import StateTable, StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 
 
@@ -40,7 +40,7 @@ class DraftTables(StateTables):
         self.feature_level = base.feature_level
         self.is_writing = self._has_copies = False
 
-    def of(self, table_class: type[Table]) -> Table:
+    def of[Table](self, table_class: type[Table]) -> Table:
         """Return the table of a class; a copy once it was asked for while ``is_writing``."""
         if self.is_writing and self._tables[table_class] is self._base[table_class]:
             self._tables[table_class] = _copy_of(self._base[table_class])

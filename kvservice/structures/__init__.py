@@ -9,15 +9,15 @@ Guarantees: the same commands give the same results, order and digests on every 
 Leaves to the caller: random choices, size limits, and the semantics of commands.
 """
 
-from typing import Final, TypeAlias
+from typing import Final
 
 from kvservice.structures.document import Document
 from kvservice.structures.expiring_hash import ExpiringHash
 from kvservice.structures.packed import Hash, List, Set, SortedSet
 from kvservice.structures.streams import Stream
 
-Collection: TypeAlias = Hash | ExpiringHash | List | Set | SortedSet | Stream
-Members: TypeAlias = Hash | Set | SortedSet
+Collection = Hash | ExpiringHash | List | Set | SortedSet | Stream
+type Members = Hash | Set | SortedSet
 """The collections whose items have positions that ``at`` accepts."""
 COLLECTIONS: Final[frozenset[type]] = frozenset({Hash, ExpiringHash, List, Set, SortedSet, Stream})
 

@@ -1,11 +1,9 @@
 """The compiled base of ``IdMap``: finding, adding and removing single ids, and reading ranges."""
 
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from kvservice.structures.id_map import Block
 from kvservice.structures.packed import SharedList
-
-_Held = TypeVar("_Held")
 
 FULL: Final[int]
 """The most ids in a block."""
@@ -14,11 +12,11 @@ ALL: Final[int]
 def pair_digest(number: int, value: object) -> int:
     """Return what an id and its value add to the digest of their block."""
 
-class IdBlock(Generic[_Held]):
+class IdBlock[Held]:
     """The fields of a block."""
 
     ids: list[int]
-    values: list[_Held]
+    values: list[Held]
     owner: object
     digest: int | None
 
@@ -26,10 +24,10 @@ class IdBlock(Generic[_Held]):
     def count(self) -> int:
         """The number of ids."""
 
-class IdBlocks(Generic[_Held]):
+class IdBlocks[Held]:
     """Ascending ids with their values, in blocks."""
 
-    _blocks: SharedList[Block[_Held]]
+    _blocks: SharedList[Block[Held]]
     _firsts: SharedList[int]
     _owner: object
     _hint: tuple[int, int]
@@ -47,17 +45,17 @@ class IdBlocks(Generic[_Held]):
     def last(self) -> int | None:
         """The highest id."""
 
-    def get(self, number: int) -> _Held | None:
+    def get(self, number: int) -> Held | None:
         """Return the value of an id, or None."""
 
-    def put(self, number: int, value: _Held) -> bool:
+    def put(self, number: int, value: Held) -> bool:
         """Set the value of an id; return whether the id is new."""
 
-    def put_above(self, numbers: list[int], value: _Held) -> None:
+    def put_above(self, numbers: list[int], value: Held) -> None:
         """Append ascending ids that are above all others, all with the same value."""
 
-    def pop(self, number: int) -> _Held | None:
+    def pop(self, number: int) -> Held | None:
         """Remove an id; return its value, or None if it was absent."""
 
-    def between(self, first: int, last: int, count: int = ...) -> list[tuple[int, _Held]]:
+    def between(self, first: int, last: int, count: int = ...) -> list[tuple[int, Held]]:
         """Return up to ``count`` ids with their values, from ``first`` to ``last`` inclusive."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
 from itertools import compress, islice
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 from weakref import WeakSet
 
 from kvservice.structures.id_blocks import ALL as ALL
@@ -26,10 +26,8 @@ UNSUMMED_MAX: Final = 32
 FREED_COST: Final = 10
 """Freeing a block takes as long as freeing this many blocks of another collection, in which ``free`` counts."""
 
-Held = TypeVar("Held")
 
-
-class Block(IdBlock[Held]):
+class Block[Held](IdBlock[Held]):
     """A block of ids with their values, and the owner that may change it in place."""
 
     __slots__ = ()
@@ -51,7 +49,7 @@ class Block(IdBlock[Held]):
         return sum(map(pair_digest, self.ids, self.values))
 
 
-class IdMap(IdBlocks[Held]):
+class IdMap[Held](IdBlocks[Held]):
     """The ids of one stream, consumer group or consumer, each with a value."""
 
     __slots__ = ()
@@ -207,7 +205,7 @@ class IdMap(IdBlocks[Held]):
         return self._blocks.free(blocks // FREED_COST + 1) or self._firsts.free(blocks)
 
 
-class DigestedIdMap(IdMap[Held]):
+class DigestedIdMap[Held](IdMap[Held]):
     """A map that enters the digest of the state."""
 
     __slots__ = ("__weakref__", "_unsummed")

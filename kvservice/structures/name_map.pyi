@@ -1,31 +1,29 @@
 """A map from names to the groups of a stream or the consumers of a group, which copies share until they use them."""
 
 from collections.abc import Mapping
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Protocol, Self
 
 class _Copyable(Protocol):
     def copy(self) -> Self: ...
 
-_Item = TypeVar("_Item", bound=_Copyable)
-
-class NameMap(Generic[_Item]):
+class NameMap[Item: _Copyable]:
     """Items by name, in the order of their insertion."""
 
     def __len__(self) -> int: ...
     def __contains__(self, name: object) -> bool: ...
-    def __getitem__(self, name: bytes) -> _Item: ...
-    def __setitem__(self, name: bytes, item: _Item) -> None: ...
+    def __getitem__(self, name: bytes) -> Item: ...
+    def __setitem__(self, name: bytes, item: Item) -> None: ...
     @property
-    def shared(self) -> Mapping[bytes, _Item]:
+    def shared(self) -> Mapping[bytes, Item]:
         """All items, for a caller that changes none."""
 
-    def get(self, name: bytes) -> _Item | None:
+    def get(self, name: bytes) -> Item | None:
         """Return an item, or None."""
 
-    def values(self) -> list[_Item]:
+    def values(self) -> list[Item]:
         """Return all items."""
 
-    def pop(self, name: bytes) -> _Item:
+    def pop(self, name: bytes) -> Item:
         """Remove an item and return it."""
 
     def copy(self) -> Self:

@@ -1,14 +1,10 @@
 """Hashes, lists, sets and sorted sets in packed copy-on-write blocks. The package describes their order."""
 
 from collections.abc import Iterator, Sequence
-from typing import Any, Generic, Self, TypeVar, overload, type_check_only
-
-_Item = TypeVar("_Item")
-_Part = TypeVar("_Part", bound=bytes)
-_Target = TypeVar("_Target", bound=list[Any] | dict[Any, Any])
+from typing import Any, Self, overload, type_check_only
 
 @type_check_only
-class _Collection(Generic[_Item]):
+class _Collection[Item]:
     """What all four have. An item is an element, a member, or a pair of member and value or score."""
 
     encoding: int
@@ -19,13 +15,13 @@ class _Collection(Generic[_Item]):
     def cost(self) -> int:
         """Memory in bytes. Shared blocks count in each copy."""
 
-    def at(self, position: int) -> _Item:
+    def at(self, position: int) -> Item:
         """Return the item at a position, which in a sorted set is not its rank. Raise IndexError."""
 
-    def items(self, first: int = 0, count: int = ...) -> list[_Item]:
+    def items(self, first: int = 0, count: int = ...) -> list[Item]:
         """Return up to ``count`` items from a position on."""
 
-    def extend(self, items: list[_Item]) -> None:
+    def extend(self, items: list[Item]) -> None:
         """Append items as ``items`` returns them."""
 
     def copy(self) -> Self:
@@ -37,7 +33,7 @@ class _Collection(Generic[_Item]):
     def free(self, blocks: int) -> bool:
         """Free some blocks of a dropped collection; return whether more is left. What is shared does not count."""
 
-class Table(_Collection[_Item]):
+class Table[Item](_Collection[Item]):
     """Members in the order of their positions."""
 
     def remove(self, key: bytes) -> bool:
@@ -195,18 +191,18 @@ class TimedFields:
     def free(self, blocks: int) -> bool:
         """Free a part of a dropped hash; return whether more is left."""
 
-class SharedList(Generic[_Item]):
+class SharedList[Item]:
     """A list of Python objects whose copies share their pages. Its items must not refer to it."""
 
     def __len__(self) -> int: ...
-    def __iter__(self) -> Iterator[_Item]: ...
-    def __getitem__(self, position: int) -> _Item: ...
-    def __setitem__(self, position: int, item: _Item) -> None: ...
+    def __iter__(self) -> Iterator[Item]: ...
+    def __getitem__(self, position: int) -> Item: ...
+    def __setitem__(self, position: int, item: Item) -> None: ...
     def __delitem__(self, position: int) -> None: ...
-    def insert(self, position: int, item: _Item) -> None:
+    def insert(self, position: int, item: Item) -> None:
         """Insert an item before a position."""
 
-    def append(self, item: _Item) -> None:
+    def append(self, item: Item) -> None:
         """Append an item."""
 
     def copy(self) -> Self:
@@ -218,7 +214,7 @@ class SharedList(Generic[_Item]):
 class Resp:
     """Elements that are encoded as RESP."""
 
-    def parts(self, kind: type[_Part], size: int) -> list[_Part]:
+    def parts[Part: bytes](self, kind: type[Part], size: int) -> list[Part]:
         """Return the text in parts of up to ``size`` bytes."""
 
 # Compiled commands call these functions without the cost of a Python call, which a method has.
@@ -250,9 +246,9 @@ def fits_listpack(t: List, bytes_max: int) -> bool:
 def update_score(t: SortedSet, key: bytes, score: float) -> bool:
     """Set a member's score; return whether the member is new or had another score."""
 
-def fill(
-    target: _Target, value: _Collection[Any], first: int, count: int, names: bool, values: bool, backwards: bool
-) -> _Target:
+def fill[Target: list[Any] | dict[Any, Any]](
+    target: Target, value: _Collection[Any], first: int, count: int, names: bool, values: bool, backwards: bool
+) -> Target:
     """Append a range of a collection to a list, or put it into a dict; return that.
 
     The range is one of ranks for a sorted set, which alone can be read ``backwards``; of the numeric order for a set

@@ -13,7 +13,7 @@ Leaves to the caller: passing ascending ids to ``add``, and the semantics of com
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import google_crc32c
 import msgspec
@@ -81,7 +81,7 @@ class Released(msgspec.Struct, frozen=True, gc=False):
         return 0
 
 
-PendingEntry: TypeAlias = Delivery | Released
+type PendingEntry = Delivery | Released
 
 
 def place_in_time(entry_id: int, pending: PendingEntry) -> int:

@@ -128,7 +128,7 @@ class Server:
     def _accept(self, listener: socket.socket) -> None:
         try:
             connected, address = listener.accept()
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             return
         except OSError:
             # Out of file descriptors. The caller stays in the kernel's backlog; retry later instead of spinning.

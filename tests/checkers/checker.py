@@ -65,7 +65,7 @@ class Checker:
         while not self.stopping.is_set():
             try:
                 turn(random)
-            except (TimeoutError, StuckError):
+            except TimeoutError, StuckError:
                 self.report.add_violation("no reply", traceback.format_exc())
             except OSError:
                 # A fault has ended the connection.

@@ -154,7 +154,7 @@ def is_defect(log_line: str, node_was_removed: bool = False, *, may_diverge: boo
         return True
     try:
         record = dict(json.loads(log_line))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return False
     if record.get("event") == "removed_from_cluster":
         return not node_was_removed

@@ -103,7 +103,7 @@ class Clients:
             self._owe(name)
             try:
                 run(name, node)
-            except (OSError, grpc.RpcError):
+            except OSError, grpc.RpcError:
                 self._disconnected.add(name)
             self._listening.discard(name)
             self._heard(name, is_served=False)

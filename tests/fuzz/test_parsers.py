@@ -137,7 +137,7 @@ def test_fuzzed_cbor_becomes_valid_json_or_is_rejected_cleanly():
     def is_converted(cbor: bytes) -> bool:
         try:
             text = json_of(cbor)
-        except (BadPayload, RequestError):
+        except BadPayload, RequestError:
             return False
         json.loads(text, parse_constant=pytest.fail)
         return True
@@ -160,7 +160,7 @@ def test_fuzzed_rdb_files_are_imported_or_rejected_cleanly():
                 if isinstance(part, Keys):
                     flags = b"%d" % importing.REPLACE
                     spec.run(keys.context, [importing.KEYS, flags, b"1000", b"1000000", part.records])
-        except (MigrationError, RedanError):
+        except MigrationError, RedanError:
             return False
         for key in keys.say("KEYS *"):
             assert keys.run(b"RESTORE", key, 0, keys.run(b"DUMP", key), b"REPLACE") == OK

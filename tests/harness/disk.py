@@ -62,14 +62,14 @@ class FaultyDisk(SimulatedDisk):
         self._errors.clear()
 
     @_locked
-    def after_power_cut(self, keep: KeepSector = keep_none, names_kept: int = 0) -> "FaultyDisk":
+    def after_power_cut(self, keep: KeepSector = keep_none, names_kept: int = 0) -> FaultyDisk:
         """Return the disk after a power cut. The first ``names_kept`` unsynced directory changes survive."""
         names = self._surviving_names(names_kept)
         disk = FaultyDisk({path: _surviving_content(path, file, keep) for path, file in names.items()})
         disk._directories |= self._directories
         return disk
 
-    def after_kill(self) -> "FaultyDisk":
+    def after_kill(self) -> FaultyDisk:
         """Return the disk as a new process finds it after a kill: unsynced data is readable, but still not durable."""
         disk = FaultyDisk()
         disk._names, disk._durable_names, disk._pending = self._names, self._durable_names, self._pending

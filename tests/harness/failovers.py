@@ -60,11 +60,11 @@ def raft_of(node: ClusterNode) -> dict[str, str]:
     """Return a node's INFO raft fields; empty if it does not respond within a second."""
     try:
         connection = Connection(node, ASK_S)
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return {}
     try:
         text = connection.ask([b"INFO", b"raft"])
-    except (Refused, Lost):
+    except Refused, Lost:
         return {}
     finally:
         connection.close()

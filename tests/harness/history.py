@@ -350,7 +350,7 @@ class Caller(threading.Thread):
                 return None
             try:
                 self._connection = Connection(self.server, READ_REPLY_S if self.is_reader else REPLY_S)
-            except (OSError, KeyError):
+            except OSError, KeyError:
                 # KeyError: the node has not logged its address yet.
                 return None
         return self._connection
@@ -420,7 +420,7 @@ class Caller(threading.Thread):
         known = len(entries.acknowledged)
         try:
             value = self._ask([b"GET", key])
-        except (Refused, Lost):
+        except Refused, Lost:
             return False
         assert value is None or isinstance(value, bytes)
         fault = entries.fault_of(value or b"", known)

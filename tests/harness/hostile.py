@@ -99,7 +99,7 @@ def exchange(connect: Callable[[], socket.socket], pieces: Sequence[bytes]) -> b
             for piece in pieces:
                 peer.sendall(piece)
             peer.shutdown(socket.SHUT_WR)
-        except (BrokenPipeError, ConnectionResetError, OSError):
+        except BrokenPipeError, ConnectionResetError, OSError:
             pass
         try:
             while chunk := peer.recv(READ_BYTES):

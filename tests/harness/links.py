@@ -75,7 +75,7 @@ def has_namespaces() -> bool:
         with NamespaceLinks(["probe"]) as links:
             links.cut("probe", "probe")
             return True
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return False
 
 

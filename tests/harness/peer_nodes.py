@@ -299,7 +299,7 @@ class Proxy:
     def _accept(self) -> None:
         try:
             connected, _ = self._listener.accept()
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             return
         self.connections += 1
         task = asyncio.ensure_future(self._connect(connected))

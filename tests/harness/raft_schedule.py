@@ -245,7 +245,7 @@ class Schedule:
             self.proposed += 1
             try:
                 member.raft.propose(EntryKind.COMMANDS, STAMP_MS, b"%d" % self.proposed * self.rng.randint(1, 5))
-            except (NotLeading, Overloaded):
+            except NotLeading, Overloaded:
                 continue
             if self.rng.random() < 0.8:
                 member.advance()
@@ -338,7 +338,7 @@ class Schedule:
             ]
             try:
                 member.raft.propose_change(changes, STAMP_MS)
-            except (NotLeading, ValueError):
+            except NotLeading, ValueError:
                 continue
             member.advance()
 

@@ -9,16 +9,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import pytest
 
 IS_SAMPLE: Final = os.environ.get("TEST_SIZE") == "sample"
 
-Size = TypeVar("Size")
 
-
-def sized(sample: Size, full: Size) -> Size:
+def sized[Size](sample: Size, full: Size) -> Size:
     """Return the size of a loop or of a list of cases."""
     return sample if IS_SAMPLE else full
 

@@ -13,7 +13,7 @@ import inspect
 import os
 from collections.abc import Generator
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import pytest
 
@@ -113,8 +113,6 @@ PARTS: Final = ("basic", "server", *JOB_PATHS, "nightly")
 MACHINE_LIMITS: Final = ("no IPv6 here", "a file system in memory", "this machine lets ", "this Python was built ")
 """Skip reasons that are allowed even with TEST_NO_SKIPS=1, because installing a tool cannot fix them."""
 
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
-
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
@@ -186,7 +184,7 @@ def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest
     return failed_if_skipped((yield))
 
 
-def failed_if_skipped(report: Report) -> Report:
+def failed_if_skipped[Report: (pytest.TestReport, pytest.CollectReport)](report: Report) -> Report:
     # pytest reports an expected failure as skipped too, but its `longrepr` is not a tuple.
     if os.environ.get("TEST_NO_SKIPS") == "1" and report.skipped and isinstance(report.longrepr, tuple):
         reason = report.longrepr[2].removeprefix("Skipped: ")

@@ -6,7 +6,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 TIMEOUT_FACTOR: Final = float(os.environ.get("TEST_TIMEOUT_FACTOR", "1"))
 """Lengthens the waits, for a slow machine."""
@@ -15,7 +15,6 @@ TIMEOUT_S: Final = 60.0 * TIMEOUT_FACTOR
 POLL_S_MIN: Final = 0.01
 POLL_S_MAX: Final = 0.05
 
-Result = TypeVar("Result")
 Description = str | Callable[[], str]
 Progress = Callable[[], object]
 """Returns a counter of the awaited work. Its speed depends on the machine, so only a standstill is an error."""
@@ -34,7 +33,7 @@ def pauses(what: Description, timeout_s: float = TIMEOUT_S, progress: Progress =
     raise TimeoutError(f"still waiting after {timeout_s:.0f} s: {what() if callable(what) else what}")
 
 
-def until(
+def until[Result](
     condition: Callable[[], Result],
     what: Description = "a condition",
     *,

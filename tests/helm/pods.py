@@ -138,7 +138,7 @@ class Pod:
         try:
             connection.request("GET", asked["path"])
             return 200 <= connection.getresponse().status < 400
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
         finally:
             connection.close()

@@ -38,7 +38,7 @@ class Connection:
         self.file = self.socket.makefile("rb")
         try:
             self.call("AUTH", password)
-        except (OSError, ReplyError):
+        except OSError, ReplyError:
             self.close()
             raise
 

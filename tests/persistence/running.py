@@ -3,7 +3,7 @@
 import threading
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from typing import Final, TypeVar
+from typing import Final
 
 import uvloop
 
@@ -12,8 +12,6 @@ from persistence.record import WalRecord
 from persistence.wal import Wal
 
 WAIT_SECONDS: Final = 60.0
-
-T = TypeVar("T")
 
 
 class Reports:
@@ -27,7 +25,7 @@ class Reports:
         self._thread = threading.Thread(target=self.loop.run_forever, name="a test's loop")
         self._thread.start()
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Call a function on the loop, and return or raise what it does."""
         done: Future[T] = Future()
 

@@ -186,7 +186,7 @@ async def spoken_to(node: PeerNode, *requests: bytes) -> tuple[grpc.StatusCode, 
                 await call.write(request)
             while isinstance(await call.read(), bytes):
                 pass
-        except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
+        except grpc.aio.AioRpcError, asyncio.InvalidStateError:
             pass
         return await call.code(), await call.details()
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator, Sequence
 from itertools import chain, combinations, combinations_with_replacement, product
-from typing import TypeVar
 
 import pytest
 
@@ -15,10 +14,8 @@ NAMES = "abcdefghi"
 JOINT_NAMES_MAX = 5
 SUBSET_ROUNDS = 1_000
 
-T = TypeVar("T")
 
-
-def every_group(values: Sequence[T]) -> Iterator[tuple[list[str], list[str], dict[str, T]]]:
+def every_group[T](values: Sequence[T]) -> Iterator[tuple[list[str], list[str], dict[str, T]]]:
     """Yield voters, outgoing voters, and the value that each name has or lacks, in every way that differs.
 
     Names are interchangeable, so a group is a mix of names of some kinds. Alone, voters are up to nine; beside outgoing

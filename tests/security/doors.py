@@ -89,5 +89,5 @@ def is_served(node, plane, trusted=None, shown=None):
             with channel_of(address, trusted, shown) as channel:
                 return kv_pb2_grpc.KVServiceStub(channel).Get(kv_pb2.GetRequest(key=b"k"), TIMEOUT_S).HasField("header")
         return fetch(address, "/v1/keys", trusted, shown)[0] == 200
-    except (redis.ConnectionError, grpc.RpcError, OSError, http.client.HTTPException):
+    except redis.ConnectionError, grpc.RpcError, OSError, http.client.HTTPException:
         return False

@@ -51,7 +51,7 @@ def test_every_accepted_acl_user_round_trips_through_log_and_aclfile(tmp_path):
         try:
             user.follow(joined([b"(%b)" % rule if rng.random() < 0.3 else rule for rule in rules]))
             text = taken[b"%d" % number] = user.stored_text()
-        except (RequestError, BadRule):
+        except RequestError, BadRule:
             continue
         assert state_of(User.read_stored(TABLE, text)) == state_of(user), rules
     assert len(taken) > 300

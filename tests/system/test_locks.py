@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from uuid import uuid4
 
 import grpc
@@ -27,7 +27,6 @@ PASSING = (
     grpc.StatusCode.CANCELLED,
     grpc.StatusCode.DEADLINE_EXCEEDED,
 )
-T = TypeVar("T")
 
 
 class Worker:
@@ -38,7 +37,7 @@ class Worker:
         self.added = 0
         self.breaks = 0
 
-    async def ask(self, call: Callable[[Any], Awaitable[T]]) -> T:
+    async def ask[T](self, call: Callable[[Any], Awaitable[T]]) -> T:
         """Retry a call until it is answered. All calls here are safe to repeat."""
         while True:
             async with grpc.aio.insecure_channel(self._endpoints[0]) as channel:

@@ -16,7 +16,7 @@ from contextlib import suppress
 from datetime import datetime
 from time import monotonic
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import grpc
 import grpc.aio
@@ -38,7 +38,6 @@ from redan_client.stubs import cluster_pb2, cluster_pb2_grpc, shard_pb2, shard_p
 from redan_client.tls import Tls
 from redan_client.watches_aio import AsyncWatch
 
-T = TypeVar("T")
 DEFAULT_SETTINGS: Final = Settings()
 
 
@@ -350,7 +349,7 @@ class AsyncClient(AsyncCollections):
                     self._failed(address)
             await asyncio.sleep(attempts.pause_after(error, monotonic(), runs_once=True))
 
-    async def _run(self, call: Call[T], settings: Settings | None = None) -> T:
+    async def _run[T](self, call: Call[T], settings: Settings | None = None) -> T:
         """Make a call, as often as is safe. Raise RedanError."""
         attempts = self._attempts(settings, only_reads=call.only_reads, waits=call.waits)
         while True:

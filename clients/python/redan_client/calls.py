@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from math import ceil, inf
 from numbers import Number
-from typing import Any, Final, Generic, Literal, NoReturn, Self, TypeAlias, TypeVar
+from typing import Any, Final, Literal, NoReturn, Self
 from uuid import uuid4
 
 from google.protobuf.duration_pb2 import Duration
@@ -19,23 +19,21 @@ from google.protobuf.timestamp_pb2 import Timestamp
 
 from redan_client.stubs import kv_pb2
 
-Text: TypeAlias = bytes | str
+type Text = bytes | str
 """A key or a string; str is sent as UTF-8."""
-Argument: TypeAlias = bytes | str | int | float
+type Argument = bytes | str | int | float
 """An argument of a command; numbers are sent as decimal text."""
-Seconds: TypeAlias = float | timedelta
+type Seconds = float | timedelta
 """A duration: a number of seconds, or a timedelta."""
-ReadMode: TypeAlias = Literal["linearizable", "stale"]
+type ReadMode = Literal["linearizable", "stale"]
 """The consistency of a read. linearizable: it reflects every write that was acknowledged before. stale: it reflects the
 local state of the node, which may be out of date; the node responds without contacting other nodes, even if there is no
 leader.
 """
 _DURATION_TYPES: Final[tuple[type, ...]] = (float, int, timedelta, Number)
-T = TypeVar("T")
-Choice = TypeVar("Choice")
 
 
-class Choices(dict[Choice, T]):
+class Choices[Choice, T](dict[Choice, T]):
     """What each value of a parameter stands for. Any other value raises a ValueError that names the choices."""
 
     def __init__(self, name: str, meanings: Mapping[Choice, T]) -> None:
@@ -61,7 +59,7 @@ READ_MODES: Final[Choices[ReadMode | None, kv_pb2.ReadMode]] = Choices(
 
 
 @dataclass(frozen=True, slots=True)
-class Call(Generic[T]):
+class Call[T]:
     """One call of KVService."""
 
     method: str

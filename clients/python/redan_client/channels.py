@@ -9,13 +9,12 @@ Reference: gRPC core, grpc_types.h (channel arguments).
 from __future__ import annotations
 
 from base64 import b64encode
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import grpc
 
 from redan_client.tls import Tls
 
-Channel_co = TypeVar("Channel_co", covariant=True)
 MESSAGE_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Above the largest value that a server can be set to take. The server enforces its own limit."""
 CONNECT_MS: Final = 500
@@ -23,17 +22,19 @@ TLS_CONNECT_MS: Final = 2000
 """TLS adds up to two round trips, and a signature on each side."""
 
 
-class Grpc(Protocol[Channel_co]):
+class Grpc[Channel](Protocol):
     """The module grpc or grpc.aio."""
 
-    def insecure_channel(self, target: str, options: Any) -> Channel_co:
+    def insecure_channel(self, target: str, options: Any) -> Channel:
         """Return a channel in plain text."""
 
-    def secure_channel(self, target: str, credentials: grpc.ChannelCredentials, options: Any) -> Channel_co:
+    def secure_channel(self, target: str, credentials: grpc.ChannelCredentials, options: Any) -> Channel:
         """Return a channel with TLS."""
 
 
-def open_channel(module: Grpc[Channel_co], address: str, tls: Tls | None, connect_ms: int | None = None) -> Channel_co:
+def open_channel[Channel](
+    module: Grpc[Channel], address: str, tls: Tls | None, connect_ms: int | None = None
+) -> Channel:
     """Return a channel to a node; it connects at its first call."""
     if tls is None:
         return module.insecure_channel(address, channel_options(connect_ms or CONNECT_MS))

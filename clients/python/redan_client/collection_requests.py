@@ -7,16 +7,16 @@ Reference: proto/redan/kv/v1/kv.proto.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal
 
 from redan_client.calls import Argument, Call, Choices, RequestIds, Seconds, Text, encoded
 from redan_client.stubs import kv_pb2
 from redan_client.stubs.kv_pb2 import RankRange, ScoreRange, TextRange
 
-ListEnd: TypeAlias = Literal["head", "tail"]
-SetOperation: TypeAlias = Literal["union", "intersection", "difference"]
-ScoreCondition: TypeAlias = Literal["always", "if_absent", "if_present", "if_greater", "if_less"]
-Range: TypeAlias = RankRange | ScoreRange | TextRange
+type ListEnd = Literal["head", "tail"]
+type SetOperation = Literal["union", "intersection", "difference"]
+type ScoreCondition = Literal["always", "if_absent", "if_present", "if_greater", "if_less"]
+type Range = RankRange | ScoreRange | TextRange
 
 _ENDS: Final[Choices[ListEnd, kv_pb2.ListEnd]] = Choices(
     "end", {"head": kv_pb2.LIST_END_HEAD, "tail": kv_pb2.LIST_END_TAIL}
@@ -39,7 +39,7 @@ _SCORE_CONDITIONS: Final[Choices[ScoreCondition, kv_pb2.ScoreCondition]] = Choic
         "if_less": kv_pb2.SCORE_CONDITION_IF_LESS,
     },
 )
-Scored: TypeAlias = list[tuple[bytes, float]]
+type Scored = list[tuple[bytes, float]]
 
 
 class CollectionRequests(RequestIds):

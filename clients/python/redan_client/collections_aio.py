@@ -8,14 +8,12 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Mapping
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from redan_client.calls import Argument, Call, ReadMode, Seconds, Text, expiry
 from redan_client.collection_requests import ListEnd, Range, ScoreCondition, Scored, SetOperation
 from redan_client.requests import ExpireCondition, Requests, SetCondition
 from redan_client.stubs.kv_pb2 import ScoreRange, TextRange
-
-T = TypeVar("T")
 
 
 class AsyncCollections:
@@ -24,7 +22,7 @@ class AsyncCollections:
     _requests: Requests
 
     @abstractmethod
-    async def _run(self, call: Call[T]) -> T: ...
+    async def _run[T](self, call: Call[T]) -> T: ...
 
     async def hash_set(self, key: Text, fields: Mapping[Any, Argument], *, if_absent: bool = False) -> int:
         """Set fields of a hash atomically; return how many are new. With if_absent, pass exactly one field."""

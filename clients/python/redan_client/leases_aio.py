@@ -92,7 +92,7 @@ class AsyncLease:
         except LeaseLostError as error:
             self._refused(error)
             raise self._lost() from None
-        except (NotAppliedError, OutcomeUnknownError):
+        except NotAppliedError, OutcomeUnknownError:
             pass  # it ends by itself
         self._ends = inf
 
@@ -126,7 +126,7 @@ class AsyncLease:
             asked = monotonic()
             try:
                 ttl = await self._client._run(self._client._requests.keep_alive(self.id), self._quick)
-            except (NotAppliedError, OutcomeUnknownError):
+            except NotAppliedError, OutcomeUnknownError:
                 if not self.is_lost:
                     continue
             except RedanError as error:

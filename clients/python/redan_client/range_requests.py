@@ -8,12 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple
 
 from redan_client.calls import Argument, Call, RequestIds, Text, encoded
 from redan_client.stubs import kv_pb2
 
-ChangeKind: TypeAlias = Literal["stored", "removed", "flushed", "swapped"]
+type ChangeKind = Literal["stored", "removed", "flushed", "swapped"]
 PAGE_KEYS_MAX: Final = 10_000
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import datetime
 from math import inf
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
+from typing import Any, Final, Literal, NamedTuple
 
 from redan_client.calls import (
     READ_MODES,
@@ -31,8 +31,8 @@ from redan_client.errors import error_of_command
 from redan_client.range_requests import RangeRequests
 from redan_client.stubs import kv_pb2
 
-SetCondition: TypeAlias = Literal["always", "if_absent", "if_present"]
-ExpireCondition: TypeAlias = Literal["always", "if_none", "if_some", "if_later", "if_sooner"]
+type SetCondition = Literal["always", "if_absent", "if_present"]
+type ExpireCondition = Literal["always", "if_none", "if_some", "if_later", "if_sooner"]
 
 NEVER: Final = inf
 """The TTL of a key that does not expire."""

@@ -17,7 +17,7 @@ from contextlib import suppress
 from datetime import datetime
 from time import monotonic
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import grpc
 
@@ -38,7 +38,6 @@ from redan_client.stubs import cluster_pb2, cluster_pb2_grpc, shard_pb2, shard_p
 from redan_client.tls import Tls
 from redan_client.watches_sync import Watch
 
-T = TypeVar("T")
 DEFAULT_SETTINGS: Final = Settings()
 
 
@@ -347,7 +346,7 @@ class Client(Collections):
                     self._failed(address)
             time.sleep(attempts.pause_after(error, monotonic(), runs_once=True))
 
-    def _run(self, call: Call[T], settings: Settings | None = None) -> T:
+    def _run[T](self, call: Call[T], settings: Settings | None = None) -> T:
         """Make a call, as often as is safe. Raise RedanError."""
         attempts = self._attempts(settings, only_reads=call.only_reads, waits=call.waits)
         while True:

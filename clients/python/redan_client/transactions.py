@@ -8,7 +8,7 @@ Leaves to the caller: sending, and whether to repeat.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final, Literal, Self, TypeAlias
+from typing import Any, Final, Literal, Self
 
 from redan_client.batches import Commands
 from redan_client.calls import Argument, Call, Choices, Text, encoded
@@ -16,7 +16,7 @@ from redan_client.errors import RedanError
 from redan_client.requests import Requests, python_value
 from redan_client.stubs import kv_pb2
 
-Comparison: TypeAlias = Literal["equal", "not_equal", "greater", "less"]
+type Comparison = Literal["equal", "not_equal", "greater", "less"]
 
 _COMPARISONS: Final[Choices[Comparison, kv_pb2.CompareResult]] = Choices(
     "comparison",

@@ -85,7 +85,7 @@ class Bare:
         while True:
             try:
                 return call(self._stubs[0], request_id, {"timeout": 2.0, "metadata": self._metadata})
-            except (grpc.RpcError, RuntimeError):
+            except grpc.RpcError, RuntimeError:
                 if monotonic() > ends:
                     raise
             self._stubs.append(self._stubs.pop(0))

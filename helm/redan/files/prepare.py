@@ -51,7 +51,7 @@ class Release:
         """Return the name of a pod and of its node."""
         return f"{self.name}-{ordinal}"
 
-    def shard(self, number: int) -> "Release":
+    def shard(self, number: int) -> Release:
         """Return the pods of a shard, given those of shard 0."""
         return Release(f"{self.name}-s{number}", self.domain, self.replicas) if number else self
 

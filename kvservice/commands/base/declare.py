@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import takewhile
-from typing import Any, Final, Required, TypedDict, TypeVar, Unpack
+from typing import Any, Final, Required, TypedDict, Unpack
 
 from kvservice.commands.base.audited import audited
 from kvservice.commands.base.growth import copying
@@ -50,7 +50,6 @@ from kvservice.protocol.table import (
 )
 from replication.feature_level import OLDEST_LEVEL, OLDEST_SERVING_LEVEL
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 SpecMaker = Callable[[CommandTable], Iterable[CommandSpec]]
 
 CATEGORY_OF_GROUP: Final = {
@@ -147,11 +146,15 @@ class CommandGroup:
         self.internal_makers: list[SpecMaker] = []
         """The registry calls each with the table of public commands, and adds the specs as internal commands."""
 
-    def __call__(self, syntax: str, words: str, **options: Unpack[Options]) -> Callable[[Function], Function]:
+    def __call__[Function: Callable[..., Any]](
+        self, syntax: str, words: str, **options: Unpack[Options]
+    ) -> Callable[[Function], Function]:
         """Declare the decorated function as a command, or as a subcommand such as ``config|get``."""
         return lambda run: self.add(run, syntax, words, **options)
 
-    def add(self, run: Function, syntax: str, words: str, **options: Unpack[Options]) -> Function:
+    def add[Function: Callable[..., Any]](
+        self, run: Function, syntax: str, words: str, **options: Unpack[Options]
+    ) -> Function:
         """Declare a command without a ``def`` of its own: an alias, or the product of a factory."""
         spec = _spec_of(run, syntax, flags(words), self._fields(syntax, options))
         container, _, name = spec.name.partition("|")
@@ -202,7 +205,7 @@ class CommandGroup:
             subcommands={b"HELP": help_spec}, **self._defaults,
         )  # fmt: skip
 
-    def internal(
+    def internal[Function: Callable[..., Any]](
         self, name: bytes, arity: int, words: str, *, counts_as: bytes = b"", with_table: bool = False,
         **options: Unpack[Fields],
     ) -> Callable[[Function], Function]:  # fmt: skip

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, cast
 
 from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.pausing import paced, pause
@@ -39,10 +39,8 @@ COPY_SHARE: Final = 200
 HEAVY_BYTES: Final = 1024
 """A collection whose elements are larger than this on average counts as heavy."""
 
-Result = TypeVar("Result")
-Copied = TypeVar("Copied", bound=Collection)
-Ranged: TypeAlias = List | Members
-Steps = Generator[None, None, Result]
+type Ranged = List | Members
+type Steps[Result] = Generator[None, None, Result]
 
 
 def is_long(value: Value | None) -> bool:
@@ -75,7 +73,9 @@ def sliced(spec: CommandSpec) -> CommandSpec:
     return replace(spec, run=run, start=start)
 
 
-def later(kind: type, value: Copied, pieces_of: Callable[[Copied], Iterator[list[Any]]]) -> LongReply:
+def later[Copied: Collection](
+    kind: type, value: Copied, pieces_of: Callable[[Copied], Iterator[list[Any]]]
+) -> LongReply:
     """Copy a collection now, and return a long reply whose elements are read from the copy later."""
     return later_of_all(kind, [value], lambda copies: pieces_of(copies[0]))
 
@@ -119,7 +119,7 @@ def _spans_in(copy: Ranged, first: int, count: int, backwards: bool, size: int) 
         yield from spans(first, count, backwards, size)
 
 
-def of_named(value: Copied, args: Args, shown: Callable[[Copied, Args], list[Any]]) -> Reply:
+def of_named[Copied: Collection](value: Copied, args: Args, shown: Callable[[Copied, Args], list[Any]]) -> Reply:
     """Reply with ``shown`` of the members named after the key, as a long reply if they are many."""
     if not is_long_part(len(args), len(value)):
         return shown(value, args[2:])
@@ -130,7 +130,7 @@ def of_named(value: Copied, args: Args, shown: Callable[[Copied, Args], list[Any
     return reply
 
 
-def later_of_all(
+def later_of_all[Copied: Collection](
     kind: type, values: Sequence[Copied], pieces_of: Callable[[list[Copied]], Iterator[list[Any]]]
 ) -> LongReply:
     """Like ``later``, for several collections. A collection that is named twice is copied once."""
@@ -163,7 +163,7 @@ def texts_of(copy: List, first: int, count: int, backwards: bool = False) -> Ite
         yield copy.items(*span)[::-1] if backwards else copy.items(*span)
 
 
-def part_of(pieces: Iterable[list[Result]], first: int, count: int) -> Iterator[list[Result]]:
+def part_of[Result](pieces: Iterable[list[Result]], first: int, count: int) -> Iterator[list[Result]]:
     """Yield up to ``count`` elements of the pieces, starting at position ``first``."""
     end = first + count
     for piece in pieces:
@@ -173,7 +173,7 @@ def part_of(pieces: Iterable[list[Result]], first: int, count: int) -> Iterator[
             return
 
 
-def at_once(steps: Steps[Result]) -> Result:
+def at_once[Result](steps: Steps[Result]) -> Result:
     """Run all steps, with pauses, and return the result."""
     while True:
         try:
@@ -196,14 +196,14 @@ def empty(elements: list[Any]) -> None:
         pause()
 
 
-def with_copy(value: Value, read: Callable[[Value], Steps[Result]]) -> Steps[Result]:
+def with_copy[Result](value: Value, read: Callable[[Value], Steps[Result]]) -> Steps[Result]:
     """Copy a large value now, and return the steps that read the copy and then free it."""
     if type(value) not in FREED_IN_PARTS:
         return read(value)
     return _with_own(cast("Collection", value).copy(), read)
 
 
-def _with_own(copy: Collection, read: Callable[[Value], Steps[Result]]) -> Steps[Result]:
+def _with_own[Result](copy: Collection, read: Callable[[Value], Steps[Result]]) -> Steps[Result]:
     result = yield from read(copy)
     while copy.free(FREED_BLOCKS):
         yield

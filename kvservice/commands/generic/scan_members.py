@@ -14,7 +14,7 @@ Reference: the Redis command pages of HSCAN, SSCAN and ZSCAN.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kvservice.commands.base.collections import read
 from kvservice.commands.base.sliced_reads import free, is_long_part, later, spans
@@ -28,13 +28,10 @@ from kvservice.state_machine.context import Context
 from kvservice.structures import Hash, Members, Set, SortedSet
 from kvservice.structures.packed import Scores, extend_from
 
-Walked = TypeVar("Walked", bound=Members)
-Placed = TypeVar("Placed", Set, SortedSet)
-
 _NAMES_ONLY: Final[dict[type, bytes]] = {Hash: b"NOVALUES", SortedSet: b"NOSCORES"}
 
 
-def scan_members(
+def scan_members[Walked: Members](
     ctx: Context,
     args: Args,
     wanted: type[Walked],
@@ -103,7 +100,7 @@ def page(size: int, cursor: int, count: int) -> tuple[int, int]:
     return first, end - first
 
 
-def in_their_places(before: Placed, after: Set | Scores) -> Placed:
+def in_their_places[Placed: (Set, SortedSet)](before: Placed, after: Set | Scores) -> Placed:
     """Reorder ``after``, which is about to replace ``before``, so that running scans miss no member.
 
     The members that stay come first, in their old order. ``after`` is consumed.

@@ -212,7 +212,7 @@ def _take_apart(ctx: Context, args: Args) -> Several:
 
 @command.derived
 def _batch_specs(table: CommandTable) -> list[CommandSpec]:
-    fields = transaction_fields(table, _commands_in) | {"slot_keys": in_any_slots, "shown_as": _shown}
+    fields: dict[str, Any] = transaction_fields(table, _commands_in) | {"slot_keys": in_any_slots, "shown_as": _shown}
     specs = BATCH.specs(_run_batch, _take_apart, -COMMANDS_AT, **fields)
     del specs[BATCH.reading]  # even an empty batch moves the position
     return [*specs.values()]

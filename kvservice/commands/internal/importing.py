@@ -277,7 +277,7 @@ def _piece_of(ctx: Context, record: bytes) -> Key:
     try:
         (expiry_ms, kind, key), at = head_at(record, 0)
         _class_of(kind)
-    except (BadPayload, KeyError):
+    except BadPayload, KeyError:
         raise RequestError(BAD_FORMAT) from None
     _check_owned(ctx, [key])
     if kind in NEWER_TYPES and ctx.tables.level < RDB_OF_REDIS_8_IS_READ:
@@ -348,7 +348,7 @@ def _extend(value: Collection, body: bytes, flags: int, level: int) -> bool:
 
 @command.derived
 def _replay_specs(table: CommandTable) -> list[CommandSpec]:
-    fields = transaction_fields(table, transactions.commands_in) | {"slot_keys": in_any_slots}
+    fields: dict[str, Any] = transaction_fields(table, transactions.commands_in) | {"slot_keys": in_any_slots}
     specs = REPLAY.specs(transactions.run, transactions.run_scripted, -2, group="transactions", **fields)
     return [specs[REPLAY.writing], specs[REPLAY.growing]]
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from hashlib import sha256
 from operator import eq, gt, lt, ne
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.lookup import raw_of
@@ -177,7 +177,7 @@ def _shown_as(args: Args) -> list[Args]:
 
 @command.derived
 def _specs(table: CommandTable) -> Iterable[CommandSpec]:
-    fields = transaction_fields(table, commands_in, compared_keys) | {"shown_as": _shown_as}
+    fields: dict[str, Any] = transaction_fields(table, commands_in, compared_keys) | {"shown_as": _shown_as}
     fields["changes"] = lambda args: table.changed_keys(commands_in(args))
     keys_of = fields.pop("slot_keys")
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from itertools import chain
-from typing import Final, TypeVar
+from typing import Final
 
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.collections import read
@@ -31,7 +31,7 @@ from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.entries import answered
-from kvservice.structures.id_map import ALL, Held, IdMap
+from kvservice.structures.id_map import ALL, IdMap
 from kvservice.structures.idempotence import Idempotence
 from kvservice.structures.streams import ID_MAX, Consumer, Group
 
@@ -46,7 +46,6 @@ STREAM <key> [FULL [COUNT <count>]]
     Tell what a stream has; with FULL also its groups and their consumers.
 """
 
-Item = TypeVar("Item")
 
 command = CommandGroup("stream")
 
@@ -66,13 +65,13 @@ def _count_of(args: Args) -> int:
     return SHOWN_COUNT if count < 0 else count or ALL
 
 
-def _first_of(pending: IdMap[Held], count: int) -> Iterator[tuple[int, Held]]:
+def _first_of[Held](pending: IdMap[Held], count: int) -> Iterator[tuple[int, Held]]:
     """Yield up to ``count`` ids with their values, pausing between pieces."""
     for places in pieces(range(min(count, len(pending)))):
         yield from pending.items(places[0], len(places)) if places else ()
 
 
-def _in_name_order(named: Mapping[bytes, Item]) -> Iterator[tuple[bytes, Item]]:
+def _in_name_order[Item](named: Mapping[bytes, Item]) -> Iterator[tuple[bytes, Item]]:
     return ((name, named[name]) for name in each(sorted(named)))
 
 
@@ -125,7 +124,7 @@ def _whole_consumer(group: Group, name: bytes, consumer: Consumer, count: int) -
 command.container("xinfo", "Commands that describe streams.", HELP_LINES, since="5.0.0", has_key=True)
 
 
-def _by_name(
+def _by_name[Item](
     stream: Stream, named_in: Callable[[Stream], Mapping[bytes, Item]], about: Callable[[Stream, bytes, Item], Reply]
 ) -> Reply:
     """Describe groups or consumers in the order of their names, as a long reply if they are many."""

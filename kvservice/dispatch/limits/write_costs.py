@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable
 from math import exp, inf
-from typing import Final, TypeVar
+from typing import Final
 
 from kvservice.commands.internal import request_ids
 from kvservice.dispatch.batch import Call
@@ -42,8 +42,6 @@ KEPT_MAX: Final = 20_000
 SCRIPT_PREFIX_BYTES: Final = 200
 
 assert 0 < SECONDS_MIN < TRIAL_SECONDS < UNTIMED_SECONDS
-
-Value = TypeVar("Value")
 
 
 class WriteCosts:
@@ -127,7 +125,7 @@ class WriteCosts:
         _keep(self._usage, session.client_key, (self.usage(session) + seconds, self.now()))
 
 
-def _keep(recent: OrderedDict[Hashable, Value], key: Hashable, value: Value) -> None:
+def _keep[Value](recent: OrderedDict[Hashable, Value], key: Hashable, value: Value) -> None:
     recent[key] = value
     recent.move_to_end(key)
     if len(recent) > KEPT_MAX:

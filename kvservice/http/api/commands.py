@@ -5,7 +5,7 @@ Guarantees: they accept the same commands as gRPC's Execute and Txn. If a transa
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
@@ -23,8 +23,8 @@ from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import HEAD_BYTES, SLICE_BYTES, size_of
 from kvservice.protocol.table import Args
 
-Command: TypeAlias = Annotated[list[Bytes | int | float], Meta(min_length=1, description="A name and its arguments.")]
-Commands: TypeAlias = Annotated[list[Command], Meta(max_length=PARTS_MAX)]
+Command = Annotated[list[Bytes | int | float], Meta(min_length=1, description="A name and its arguments.")]
+Commands = Annotated[list[Command], Meta(max_length=PARTS_MAX)]
 
 
 class CommandRequest(Strict):

@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextlib import suppress
 from itertools import chain
 from math import isfinite
-from typing import Annotated, Final, TypeAlias, cast
+from typing import Annotated, Final, cast
 
 from msgspec import Meta, Struct
 
@@ -35,19 +35,19 @@ class Binary(Strict):
     base64: bytes
 
 
-Bytes: TypeAlias = str | Binary
-Database: TypeAlias = Annotated[int, Meta(ge=0, description="The database number.")]
-Milliseconds: TypeAlias = Annotated[int, Meta(ge=1, le=MS_MAX)]
-Digest: TypeAlias = Annotated[
+Bytes = str | Binary
+Database = Annotated[int, Meta(ge=0, description="The database number.")]
+Milliseconds = Annotated[int, Meta(ge=1, le=MS_MAX)]
+Digest = Annotated[
     str, Meta(pattern=f"^[0-9a-f]{{{DIGEST_DIGITS}}}$", description="A value's digest, as returned by GET /v1/key.")
 ]
-Version: TypeAlias = Annotated[
+Version = Annotated[
     int, Meta(ge=0, le=2**53, description="A key's version from GET /v1/key with with_version; 0 for an absent key.")
 ]
-Cursor: TypeAlias = Annotated[
+Cursor = Annotated[
     str, Meta(pattern="^[0-9]{1,20}(-[0-9]{1,20})?$", description="The previous page's cursor; 0 for the first page.")
 ]
-Limit: TypeAlias = Annotated[int, Meta(ge=1, le=1000, description="The page size.")]
+Limit = Annotated[int, Meta(ge=1, le=1000, description="The page size.")]
 
 
 class KeyQuery(Strict):

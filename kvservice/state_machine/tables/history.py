@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.value_types import type_of
@@ -31,11 +31,11 @@ TEXT_BYTES_MAX: Final = 1024 * 1024
 CHANGE_BYTES: Final = 300
 """The size of a change without its key and values."""
 
-Position: TypeAlias = tuple[int, int]
+type Position = tuple[int, int]
 """Index of an entry, and place of a change in it."""
 
 
-Keys: TypeAlias = tuple[int, bytes, bytes | None]
+type Keys = tuple[int, bytes, bytes | None]
 """A key range: database, first key, and exclusive end key or None."""
 
 
@@ -45,7 +45,7 @@ class Other(NamedTuple):
     type_name: bytes
 
 
-Seen: TypeAlias = int | bytes | Other | None
+type Seen = int | bytes | Other | None
 """A key's value in the history: a string as it is stored, another type, or None for no key."""
 
 

@@ -10,7 +10,7 @@ Leaves to the caller: issuing tokens, and checking which leases have expired.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -25,9 +25,6 @@ LOCKS_BYTES_MAX: Final = 64 * 1024 * 1024
 LOCK_BYTES: Final = 300
 """What a lock costs besides its name."""
 WAITS_MAX: Final = 100_000
-
-Key = TypeVar("Key")
-Part = TypeVar("Part")
 
 
 class Lock(NamedTuple):
@@ -48,7 +45,7 @@ class LockWait(NamedTuple):
     lease: int
 
 
-def _put(groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes, part: Part) -> None:
+def _put[Key, Part](groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes, part: Part) -> None:
     """Add a name to its group, which may be new."""
     group = groups.setdefault(key, {})
     group[name] = part
@@ -56,7 +53,7 @@ def _put(groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes, part: Part
     untracked(groups)
 
 
-def _discard(groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes) -> None:
+def _discard[Key, Part](groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes) -> None:
     """Remove a name from its group, and the group if it is then empty."""
     group = groups[key]
     del group[name]

@@ -15,7 +15,7 @@ Leaves to the caller: registering before the first Machine is created (``node/co
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, NamedTuple, Protocol, Self, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, Self
 
 import google_crc32c
 
@@ -62,8 +62,6 @@ class TableFormat(NamedTuple):
 TABLE_FORMATS: Final[dict[type, TableFormat]] = {}
 CLASSES_BY_CODE: Final[dict[int, type]] = {}
 
-Table = TypeVar("Table")
-
 
 def checksum_of(record: object) -> int:
     """Return a record's part of a digest. It covers the repr, so renaming a class or a field changes the digest."""
@@ -98,7 +96,7 @@ class StateTables:
         """The cluster's feature level, which every member supports."""
         return self.feature_level.value
 
-    def of(self, table_class: type[Table]) -> Table:
+    def of[Table](self, table_class: type[Table]) -> Table:
         """Return the table of a class."""
         return self._tables[table_class]  # type: ignore[return-value]  # each is stored under its class
 

@@ -107,7 +107,7 @@ class Http2Client:
             async with asyncio.timeout(WAIT_SECONDS):
                 head = await self._reader.readexactly(HEAD_BYTES)
                 payload = await self._reader.readexactly(int.from_bytes(head[:3], "big"))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             return None
         return Frame(head[3], head[4], int.from_bytes(head[5:], "big"), payload)
 

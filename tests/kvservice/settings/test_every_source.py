@@ -57,7 +57,7 @@ def spellings(setting: Setting) -> Iterator[tuple[str, object]]:
 def outcome(setting: Setting, load: Callable[[], Config]) -> object:
     try:
         return getattr(load(), setting.field)
-    except (ConfigError, ConfigSetError):
+    except ConfigError, ConfigSetError:
         return REFUSED
 
 

@@ -5,7 +5,7 @@ import warnings
 
 from redan.repair.v1 import repair_pb2 as redan_dot_repair_dot_v1_dot_repair__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.86.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
