@@ -8,8 +8,8 @@
 # PYTHON names another interpreter that has grpcio-tools, GO another go.
 set -euo pipefail
 export LC_ALL=C
-protoc_gen_go=1.36.6
-protoc_gen_go_grpc=1.5.1
+protoc_gen_go=1.36.12
+protoc_gen_go_grpc=1.6.2
 module=github.com/redan-kv/redan/clients/go
 
 here=$(cd "$(dirname "$0")" && pwd)

@@ -28,14 +28,14 @@ def path_with(folder: Path, **versions: str) -> dict[str, str]:
 
 
 OLD_AND_NEW: Final = {
-    "go": ({"go": "go1.9.8"}, {"go": "go1.26.0"}, {"go": "go1.30"}),
+    "go": ({"go": "go1.26.9"}, {"go": "go1.27.0"}, {"go": "go1.100"}),
     "java": (
-        {"javac": "javac 11.0.2", "mvn": "3"},
-        {"javac": "javac 17", "mvn": "3"},
-        {"javac": "javac 25.0.1", "mvn": "3"},
+        {"javac": "javac 21.0.2", "mvn": "Apache Maven 3.10.0"},
+        {"javac": "javac 25", "mvn": "Apache Maven 3.10.0"},
+        {"javac": "javac 26.0.1", "mvn": "Apache Maven 4.0.0"},
     ),
-    "node": ({"node": "v18.20.1", "npm": "10"}, {"node": "v20.0.0", "npm": "10"}, {"node": "v100.1.2", "npm": "10"}),
-    "rust": ({"cargo": "cargo 1.9.0"}, {"cargo": "cargo 1.95.0"}, {"cargo": "cargo 2.1.0"}),
+    "node": ({"node": "v24.20.1", "npm": "11"}, {"node": "v26.0.0", "npm": "11"}, {"node": "v100.1.2", "npm": "11"}),
+    "rust": ({"cargo": "cargo 1.99.0"}, {"cargo": "cargo 1.100.0"}, {"cargo": "cargo 2.1.0"}),
 }
 
 
@@ -54,6 +54,11 @@ def test_client_build_reports_missing_or_outdated_tools(tmp_path: Path, language
     assert "is too old" in step(ROOT, tmp_path / "old", "step", language, "lacks", **old)
     for number, versions in enumerate(new):
         assert step(ROOT, tmp_path / str(number), "step", language, "lacks", **versions) == ""
+
+
+def test_client_build_reports_an_outdated_maven(tmp_path: Path) -> None:
+    said = step(ROOT, tmp_path / "old", "step", "java", "lacks", javac="javac 25", mvn="Apache Maven 3.9.11")
+    assert said.startswith("Maven 3.9.11 is too old")
 
 
 def test_client_build_without_tools_skips_every_client_and_succeeds(tmp_path: Path) -> None:

@@ -49,11 +49,11 @@ COMMANDS: Final = {
     ("ioredis", "node-redis"): ("node", str(SOURCES / "clients.mjs")),
     ("go-redis", "rueidis"): (str(PACKAGES / "clients" / "go"),),
     ("Jedis", "Lettuce", "Redisson"): java(JAVA),
-    ("Lettuce-6",): java(PACKAGES / "jars"),
+    ("Lettuce-6",): java(PACKAGES / "lettuce-6"),
     ("phpredis",): ("php", str(SOURCES / "clients.php")),
 }
 """By the libraries that a program has. A client is named after its library, with a variant after a slash.
-Lettuce-6 is the version that Spring Session brings."""
+Lettuce-6 is the version that Spring Data Redis 3.5 brings."""
 SENTINEL_CLIENTS: Final = [f"{library}/sentinel" for library in ("redis-py", "ioredis", "go-redis", "Lettuce")]
 CLUSTER_CLIENTS: Final = ["Lettuce/cluster", "Lettuce-6/cluster", "phpredis/cluster", "valkey-glide/cluster"]
 
@@ -62,7 +62,7 @@ CLUSTER_CLIENTS: Final = ["Lettuce/cluster", "Lettuce-6/cluster", "phpredis/clus
 def _installed() -> None:
     if not (
         all(which(command[0]) for command in COMMANDS.values())
-        and all(path.exists() for path in (JAVA / "classes", PACKAGES / "jars", PACKAGES / "node_modules"))
+        and all(path.exists() for path in (JAVA / "classes", PACKAGES / "lettuce-6", PACKAGES / "node_modules"))
         and subprocess.run(["php", "--ri", "redis"], capture_output=True, check=False).returncode == 0
     ):
         pytest.skip("make client-tools installs the clients")
