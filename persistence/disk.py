@@ -20,7 +20,7 @@ from typing import Final, Literal, Protocol
 
 from persistence.dsync import honours_dsync
 from persistence.errors import DiskFailed
-from persistence.portable import DSYNC_FLAG, drop_cached_pages
+from persistence.portable import drop_cached_pages
 from persistence.reserve import NO_SPACE, Reserve
 
 OpenMode = Literal["read", "write", "create"]
@@ -88,7 +88,7 @@ class Disk(Protocol):
         ...
 
     def choose_sync(self, directory: Path) -> str:
-        """Determine how `pwritev_durable` must sync in a directory, and return the names of the system calls."""
+        """Determine how the write slot must sync in a directory, and return the names of the system calls."""
         ...
 
     def fsync_dir(self, directory: Path) -> None:
@@ -158,7 +158,7 @@ class RealDisk:
 
     def __init__(self, spare_files: int = 0) -> None:
         self.has_dsync = False
-        """Whether a durable write is one system call. Until `choose_sync` has run it is two, which always works."""
+        """Whether the write slot writes and syncs in one system call. Two always work."""
         self.reserve: Reserve | None = None
         """Gives space to the calls that find the disk full."""
         self._names: dict[int, str] = {}
@@ -268,16 +268,12 @@ class RealDisk:
             raise self._failed("pwrite", self.name_of(handle), error) from error
 
     def pwritev_durable(self, handle: int, buffers: Sequence[bytes], offset: int) -> None:
-        """Write and sync, in one system call where possible, which releases the GIL once instead of twice."""
-        has_dsync = self.has_dsync
+        """Write and sync. Ordinary frames of the log are written by ``durable.WriteSlot`` instead."""
         try:
-            written = os.pwritev(handle, buffers, offset, DSYNC_FLAG if has_dsync else 0)
-            expected = sum(map(len, buffers))
-            if written != expected:
+            written = os.pwritev(handle, buffers, offset)
+            if written != sum(map(len, buffers)):
                 _write_rest(handle, b"".join(buffers), written, offset)
-                has_dsync = False
-            if not has_dsync:
-                os.fdatasync(handle)
+            os.fdatasync(handle)
         except OSError as error:
             raise self._failed("pwrite+fdatasync", self.name_of(handle), error) from error
 
@@ -332,7 +328,7 @@ class RealDisk:
             raise self._failed("mkdir", str(directory), error) from error
 
     def choose_sync(self, directory: Path) -> str:
-        """Determine whether `pwritev_durable` can be one system call in a directory; return the calls' names."""
+        """Determine whether the write slot can use one system call in a directory; return the calls' names."""
         self.has_dsync = honours_dsync(directory)
         return "pwritev2 with RWF_DSYNC" if self.has_dsync else "pwritev and fdatasync"
 

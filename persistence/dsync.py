@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from persistence.portable import DSYNC_FLAG
+from persistence.durable import accepts_dsync
 
 HONOURED_BY: Final = {
     0xEF53: "ext4",
@@ -45,7 +45,7 @@ def magic_of(directory: Path) -> int:
 
 def honours_dsync(directory: Path) -> bool:
     """Return whether writes in this directory may use RWF_DSYNC. A disk error gives False; log writes report it."""
-    if not DSYNC_FLAG or magic_of(directory) not in HONOURED_BY:
+    if magic_of(directory) not in HONOURED_BY:
         return False
     trial = directory / TRIAL_NAME
     try:
@@ -53,10 +53,8 @@ def honours_dsync(directory: Path) -> bool:
     except OSError:
         return False
     try:
-        return os.pwritev(handle, (b"?",), 0, DSYNC_FLAG) == 1
-    except OSError:
-        # The flag was rejected, or the disk is full. Falling back to pwrite and fdatasync is always safe.
-        return False
+        # If the flag is rejected or the disk is full, falling back to pwrite and fdatasync is always safe.
+        return accepts_dsync(handle)
     finally:
         os.close(handle)
         with suppress(OSError):

@@ -1,6 +1,9 @@
 from persistence.disk import RealDisk
 from persistence.write_slot import FrameWrite, Job
 
+def accepts_dsync(handle: int) -> bool:
+    """Write one byte to a file with RWF_DSYNC, and return whether that has worked."""
+
 class WriteSlot:
     """Has the contract of ``write_slot.WriteSlot``, and writes and syncs without the GIL."""
 

@@ -43,6 +43,17 @@ cdef double seconds_now() noexcept nogil:
     return now.tv_sec + now.tv_nsec * 1e-9
 
 
+def accepts_dsync(int handle) -> bool:
+    """Write one byte to a file with RWF_DSYNC, and return whether that has worked."""
+    # A Python that was built with an old C library, as conda-forge's is, cannot pass this flag itself.
+    cdef char byte = 0
+    cdef iovec part = iovec(&byte, 1)
+    cdef ssize_t written
+    with nogil:
+        written = pwritev2(handle, &part, 1, 0, RWF_DSYNC)
+    return written == 1
+
+
 cdef class WriteSlot:
     """One write or one job at a time, made by the thread that calls ``serve``."""
 

@@ -17,9 +17,6 @@ from contextlib import suppress
 from functools import cache
 from typing import Final
 
-DSYNC_FLAG: Final[int] = getattr(os, "RWF_DSYNC", 0)
-"""The flag of ``os.pwritev`` that syncs what is written; 0 if there is none."""
-
 # Linux has this option under the same number on every processor, but the Python of conda-forge lacks its name.
 _TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 _LISTEN_QUEUE: Final = struct.Struct("24xII")

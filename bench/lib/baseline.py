@@ -1,14 +1,21 @@
 """Earlier commits to compare with. The usual one is the latest release.
 
-Guarantees: a commit runs with the same interpreter and packages as this checkout, and both have all compiled modules.
+Guarantees: a commit that supports an older Python runs with that and with its own locked packages, as its image does.
+Any other runs with those of this checkout. Both sides have all compiled modules.
 """
 
 from __future__ import annotations
 
 import fcntl
 import os
+import re
+import shutil
 import subprocess
 import sys
+import tomllib
+import zlib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +23,10 @@ from bench.lib.experiment import progress
 from bench.lib.report import ROOT
 
 COMMIT: Final = "9250549"
+
+
+class NoPythonError(Exception):
+    """The version of Python that a commit needs is not installed."""
 
 
 def built_baseline(checkout: Path | None) -> Path:
@@ -33,8 +44,41 @@ def built_commit(revision: str) -> Path:
 def _checked(checkout: Path) -> Path:
     for folder in (ROOT, checkout):
         for check in ("require", "load"):
-            subprocess.run([sys.executable, "compiled_modules.py", check], cwd=folder, check=True)
+            subprocess.run([python_of(folder), "compiled_modules.py", check], cwd=folder, check=True)
     return checkout
+
+
+def python_of(checkout: Path) -> str:
+    """Return the interpreter that runs a checkout. An environment is made at the first call that needs it."""
+    version = _oldest_python(checkout)
+    if version == _oldest_python(ROOT):
+        return sys.executable
+    # The system's is preferred: it is optimised, and it has os.RWF_DSYNC, which releases up to 0.6.0 need.
+    python = shutil.which(f"python{version}", path=os.defpath) or shutil.which(f"python{version}")
+    if python is None:
+        raise NoPythonError(f"{checkout.name} runs on Python {version}, and python{version} is not in PATH")
+    pins = re.findall(r"^\S+==\S+", (checkout / "requirements.lock").read_text(), re.MULTILINE)
+    pins += re.findall(r"^(?:cython|setuptools)==\S+", (checkout / "requirements-dev.lock").read_text(), re.MULTILINE)
+    folder = ROOT / "build" / "environments" / f"{version}-{zlib.crc32(' '.join(pins).encode()):08x}"
+    with _locked(folder):
+        if not (folder / "complete").exists():
+            subprocess.run([python, "-m", "venv", "--without-pip", folder], check=True)
+            pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", folder]
+            subprocess.run([*pip, "install", "--quiet", "--no-deps", "--no-compile", *pins], check=True)
+            (folder / "complete").touch()
+    return str(folder / "bin" / "python")
+
+
+def _oldest_python(checkout: Path) -> str:
+    return tomllib.loads((checkout / "pyproject.toml").read_text())["project"]["requires-python"].removeprefix(">=")
+
+
+@contextmanager
+def _locked(folder: Path) -> Iterator[None]:
+    folder.mkdir(parents=True, exist_ok=True)
+    with (folder / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def running_from(checkout: Path) -> list[str]:
@@ -45,16 +89,13 @@ def running_from(checkout: Path) -> list[str]:
 
 def _build(commit: str) -> Path:
     folder = ROOT / "build" / f"baseline-{commit}"
-    folder.mkdir(parents=True, exist_ok=True)
-    with (folder / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    with _locked(folder):
         if not (folder / "complete").exists():
             progress(f"building {commit} with its output in {folder / 'log'}")
             sources = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
             subprocess.run(["tar", "-x"], cwd=folder, input=sources, check=True)
-            environment = {**os.environ, "PYTHONPATH": str(ROOT / "build" / "builder")}
-            command = [sys.executable, "setup.py", "--quiet", "build_ext", "--inplace"]
+            command = [python_of(folder), "setup.py", "--quiet", "build_ext", "--inplace"]
             with (folder / "log").open("w") as log:
-                subprocess.run(command, cwd=folder, env=environment, stdout=log, stderr=log, check=True)
+                subprocess.run(command, cwd=folder, stdout=log, stderr=log, check=True)
             (folder / "complete").touch()
     return folder

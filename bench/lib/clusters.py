@@ -21,7 +21,7 @@ from typing import Any, Final, Literal, Self
 import grpc
 from google.protobuf.message import Message
 
-from bench.lib.baseline import running_from
+from bench.lib.baseline import python_of, running_from
 from bench.lib.interpreter import optimised_redan
 from bench.lib.report import ROOT, SCRATCH
 from bench.lib.resp_client import RespClient
@@ -212,6 +212,7 @@ class RedanCluster(Cluster):
         self._admin_ports = [free_port() for _ in self.numbers]
         self._options = options
         self._wrapper = running_from(checkout) if checkout else []
+        self._redan = optimised_redan(python_of(checkout or ROOT))
 
     def command(self, number: int) -> list[str]:
         """Return the command line of a node."""
@@ -224,7 +225,7 @@ class RedanCluster(Cluster):
             for word in (f"--{plane}-addr", f"{self.hosts[number]}:{ports[number]}")
         ]
         fixed = ["--name", f"n{number}", "--data-dir", str(self.folder / f"n{number}"), *self._membership(number)]
-        return [*self._wrapper, *optimised_redan(), "serve", *fixed, *addresses, "--log-format", "json", *self._options]
+        return [*self._wrapper, *self._redan, "serve", *fixed, *addresses, "--log-format", "json", *self._options]
 
     def _membership(self, number: int) -> list[str]:
         return ["--initial-cluster", ",".join(f"n{n}={self.hosts[n]}:{self.peer_ports[n]}" for n in self.numbers)]

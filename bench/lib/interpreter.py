@@ -19,10 +19,10 @@ def _is_optimised() -> bool:
     return sys.base_prefix == "/usr" or "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
 
 
-def optimised_redan() -> list[str]:
+def optimised_redan(python: str = sys.executable) -> list[str]:
     """Return the beginning of a command line that runs Redan."""
-    if _is_optimised() or not SYSTEM_PYTHON.exists():
-        return [sys.executable, "-m", "kvservice"]
+    if python != sys.executable or _is_optimised() or not SYSTEM_PYTHON.exists():
+        return [python, "-m", "kvservice"]
     packages = sysconfig.get_path("purelib")
     # The node's child processes would not find the packages with the system's Python.
     start = f"import runpy, site, sys; site.addsitedir({packages!r}); sys.executable = {sys.executable!r}; "

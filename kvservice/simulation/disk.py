@@ -305,7 +305,7 @@ class SimulatedDisk:
         self._directories |= {directory, *directory.parents}
 
     def choose_sync(self, directory: Path) -> str:
-        """Return how `pwritev_durable` syncs: it needs no choice here."""
+        """Return how the log is synced: it needs no choice here."""
         return "in memory"
 
     def fsync_dir(self, directory: Path) -> None:

@@ -43,11 +43,12 @@ def test_degraded_cluster_benchmark_rejects_unknown_or_empty_list_of_scenarios(
 
 @pytest.mark.nightly
 @pytest.mark.usefixtures("as_root")
-@pytest.mark.parametrize("call", ["fsync(1)", "fdatasync(1)", "pwritev(1, [b'x'], 0, os.RWF_DSYNC)"])
+@pytest.mark.parametrize("call", ["os.fsync", "os.fdatasync", "accepts_dsync"])
 def test_injected_disk_hang_blocks_each_kind_of_sync_until_fault_ends(call: str, tmp_path: Path) -> None:
     disk = Disk(tmp_path / "control")
     with (tmp_path / "file").open("wb") as file, disk.slow(TIMEOUT_S):
-        program = subprocess.Popen([*disk.wrapper, sys.executable, "-c", f"import os; os.{call}"], stdout=file)
+        code = f"import os; from persistence.durable import accepts_dsync; {call}(1)"
+        program = subprocess.Popen([*disk.wrapper, sys.executable, "-c", code], stdout=file)
         until(lambda: disk.delayed_syncs == 1)
         with pytest.raises(subprocess.TimeoutExpired):
             program.wait(0.2)

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Sequence
-from errno import EINVAL, ENOSPC, ENOSYS, EOPNOTSUPP
 from pathlib import Path
 
 import pytest
@@ -10,13 +9,12 @@ import pytest
 from persistence import dsync
 from persistence.disk import RealDisk
 from persistence.dsync import HONOURED_BY, honours_dsync
-from persistence.portable import DSYNC_FLAG
+from persistence.durable import accepts_dsync
 from persistence.wal import Wal
 from tests.persistence.logs import SALT, SMALL, entry
 from tests.persistence.running import Reports
 
 EXT4, OVERLAY, FUSE, V9FS = 0xEF53, 0x794C7630, 0x65735546, 0x01021997
-needs_the_flag = pytest.mark.skipif(not DSYNC_FLAG, reason="this Python was built without os.RWF_DSYNC")
 
 
 @pytest.fixture
@@ -25,20 +23,24 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     seen: list[str] = []
     pwritev, fdatasync = os.pwritev, os.fdatasync
 
-    def noted_pwritev(handle: int, buffers: Sequence[bytes], offset: int, flags: int = 0) -> int:
-        seen.append("dsync" if flags else "write")
-        return pwritev(handle, buffers, offset, flags)
+    def noted_pwritev(handle: int, buffers: Sequence[bytes], offset: int) -> int:
+        seen.append("write")
+        return pwritev(handle, buffers, offset)
+
+    def noted_trial(handle: int) -> bool:
+        seen.append("dsync")
+        return accepts_dsync(handle)
 
     def noted_fdatasync(handle: int) -> None:
         seen.append("fdatasync")
         fdatasync(handle)
 
+    monkeypatch.setattr(dsync, "accepts_dsync", noted_trial)
     monkeypatch.setattr(os, "pwritev", noted_pwritev)
     monkeypatch.setattr(os, "fdatasync", noted_fdatasync)
     return seen
 
 
-@needs_the_flag
 @pytest.mark.parametrize("magic", HONOURED_BY)
 def test_rwf_dsync_support_is_checked_on_file_systems_known_to_honor_it(
     magic: int, tmp_path: Path, calls: list[str], monkeypatch: pytest.MonkeyPatch
@@ -58,18 +60,10 @@ def test_rwf_dsync_is_not_tried_on_file_systems_that_may_ignore_it(
     assert calls == []
 
 
-@pytest.mark.parametrize("errno", [EOPNOTSUPP, EINVAL, ENOSYS, ENOSPC])
-def test_wal_falls_back_to_fdatasync_if_kernel_rejects_rwf_dsync(
-    errno: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    pwritev = os.pwritev
-
-    def refusing(handle: int, buffers: Sequence[bytes], offset: int, flags: int = 0) -> int:
-        if flags:
-            raise OSError(errno, os.strerror(errno))
-        return pwritev(handle, buffers, offset)
-
-    monkeypatch.setattr(os, "pwritev", refusing)
+def test_wal_falls_back_to_fdatasync_if_the_trial_write_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Every write to this device fails.
+    (tmp_path / "wal").mkdir()
+    (tmp_path / "wal" / dsync.TRIAL_NAME).symlink_to("/dev/full")
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: EXT4)
     disk = RealDisk()
     wal, report = Wal.open(tmp_path / "wal", disk, SMALL, salt=SALT)
@@ -78,15 +72,6 @@ def test_wal_falls_back_to_fdatasync_if_kernel_rejects_rwf_dsync(
     assert wal.write_queued() == 1
     wal.close()
     assert [path.suffix for path in (tmp_path / "wal").iterdir()] == [".wal"]
-
-
-def test_wal_falls_back_to_fdatasync_if_python_lacks_rwf_dsync(
-    tmp_path: Path, calls: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(dsync, "magic_of", lambda _directory: EXT4)
-    monkeypatch.setattr(dsync, "DSYNC_FLAG", 0)
-    assert RealDisk().choose_sync(tmp_path) == "pwritev and fdatasync"
-    assert calls == []
 
 
 def test_rwf_dsync_probe_returns_false_for_unwritable_directory(
@@ -101,18 +86,12 @@ def test_file_system_type_is_detected_and_zero_for_missing_path(tmp_path: Path) 
     assert dsync.magic_of(tmp_path / "none") == 0
 
 
-@pytest.mark.parametrize(
-    ("has_dsync", "expected"), [pytest.param(True, ["dsync"], marks=needs_the_flag), (False, ["write", "fdatasync"])]
-)
-def test_durable_write_uses_rwf_dsync_or_write_plus_fdatasync(
-    has_dsync: bool, expected: list[str], tmp_path: Path, calls: list[str]
-) -> None:
+def test_durable_write_is_followed_by_fdatasync(tmp_path: Path, calls: list[str]) -> None:
     disk = RealDisk()
-    disk.has_dsync = has_dsync
     handle = disk.open(tmp_path / "file", "create")
     disk.pwritev_durable(handle, (b"abc",), 0)
     disk.close(handle)
-    assert calls == expected
+    assert calls == ["write", "fdatasync"]
 
 
 @pytest.mark.usefixtures("each_write_slot")
@@ -123,7 +102,7 @@ def test_wal_persists_entries_with_and_without_rwf_dsync(
     monkeypatch.setattr(dsync, "magic_of", lambda _directory: magic)
     disk = RealDisk()
     wal, _ = Wal.open(tmp_path / "wal", disk, SMALL, salt=SALT)
-    assert disk.has_dsync == (magic == EXT4 and DSYNC_FLAG != 0)
+    assert disk.has_dsync == (magic == EXT4)
     reports.start(wal)
     reports.append(wal, [entry(1)], 1)
     reports.wait_for_token(1)

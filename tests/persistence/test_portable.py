@@ -1,12 +1,9 @@
 """Calls that only tune or measure do not fail where the system or its Python lacks or refuses them."""
 
 import resource
-import socket
 import subprocess
 import sys
 from types import SimpleNamespace
-
-import pytest
 
 from persistence import portable
 
@@ -20,11 +17,10 @@ def test_open_files_limit_stays_if_the_system_refuses_to_raise_it(monkeypatch):
     assert portable.raise_open_files_limit() == 256
 
 
-@pytest.mark.skipif(not hasattr(socket, "TCP_NOTSENT_LOWAT"), reason="needs the option's name to read its value")
 def test_unsent_bytes_are_limited_even_if_python_lacks_the_name_of_the_socket_option():
     code = """
 import socket
-option = vars(socket).pop("TCP_NOTSENT_LOWAT")
+option = vars(socket).pop("TCP_NOTSENT_LOWAT", 25)
 from persistence.portable import limit_unsent_bytes
 with socket.socket() as sock:
     limit_unsent_bytes(sock, 12345)

@@ -67,7 +67,7 @@ def test_real_disk_continues_after_short_write(tmp_path: Path, monkeypatch: pyte
     handle = disk.open(tmp_path / "file", "create")
     real = os.pwrite
 
-    def short_pwritev(descriptor: int, buffers: Sequence[bytes], offset: int, flags: int = 0) -> int:
+    def short_pwritev(descriptor: int, buffers: Sequence[bytes], offset: int) -> int:
         return real(descriptor, b"".join(buffers)[:5], offset)
 
     monkeypatch.setattr(os, "pwritev", short_pwritev)

@@ -44,6 +44,7 @@ def test_two_wals_in_one_process_keep_their_entries_separate(tmp_path: Path, rep
     assert indexes_in(tmp_path / "other") == list(range(1001, 1301))
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_wal_keeps_working_after_forked_child_exits(tmp_path: Path, reports: Reports) -> None:
     wal = started(tmp_path / "wal", reports)
     reports.append(wal, [entry(1, 300)], 1)

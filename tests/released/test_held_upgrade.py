@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -33,7 +32,7 @@ def restart(node: NodeProcess, program: Program, *, is_held: bool = False, is_ki
 
 
 def back_up_with(program: Program, target: Path, node: NodeProcess) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "kvservice", "backup", target, "--endpoint", endpoint_of(node)]
+    command = [program.python, "-m", "kvservice", "backup", target, "--endpoint", endpoint_of(node)]
     environment = os.environ | dict(program.environment)
     return subprocess.run(command, cwd=program.code, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
 

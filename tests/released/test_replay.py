@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import pickle
 import subprocess
-import sys
 from random import Random
 
 import pytest
@@ -21,7 +20,7 @@ from tests.harness.sizes import nightly
 from tests.kvservice.commands.newer_calls import NEWER
 from tests.kvservice.commands.strategies import ARGUMENTS, POOL_SIZE, stores_for, whole_pool_of
 from tests.kvservice.state_machine.log_entries import Entries, EntriesOfLevel4
-from tests.released.programs import code_and_environment
+from tests.released.programs import released_program
 from tests.released.releases import HERE, LATEST, LEVELS
 
 START_MS = 1_700_000_000_000
@@ -114,12 +113,12 @@ def is_known_at(level, command):
 
 def printed_by(commit, source, given):
     """Run Python code in a release, with a value pickled on its input; return its lines."""
-    code, variables = code_and_environment(commit)
-    environment = {name: value for name, value in {**os.environ, **variables}.items() if value is not None}
+    program = released_program(commit)
+    environment = {name: value for name, value in {**os.environ, **program.environment}.items() if value is not None}
     ended = subprocess.run(
-        [sys.executable, "-c", IMPORTS + source],
+        [program.python, "-c", IMPORTS + source],
         input=pickle.dumps(given),
-        cwd=code,
+        cwd=program.code,
         env=environment,
         capture_output=True,
     )

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from io import StringIO
@@ -193,7 +192,7 @@ class Following(subprocess.Popen[bytes]):
     def __init__(self, folder: Path, node: Node, *arguments: str, program: Program = TODAY) -> None:
         self._log = folder / "import.log"
         with self._log.open("wb") as log:
-            command = [sys.executable, "-m", "kvservice", "import", *arguments, "--endpoint", node.endpoint]
+            command = [program.python, "-m", "kvservice", "import", *arguments, "--endpoint", node.endpoint]
             environment = {name: value for name, value in {**os.environ, **program.environment}.items() if value}
             super().__init__(command, cwd=program.code, env=environment, stdout=log, stderr=log)
 
