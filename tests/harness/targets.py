@@ -19,7 +19,7 @@ import pytest
 
 from tests.harness.sizes import sized
 
-pytest_plugins = ["tests.harness.durations", "tests.harness.uncompiled"]
+pytest_plugins = ["tests.harness.durations", "tests.harness.interpreters"]
 
 BEYOND_MAKE_TEST: Final = ("slow", "tools", "root", "checkers")
 

@@ -6,6 +6,7 @@ Leaves to the caller: creating the secrets that the values name.
 
 from __future__ import annotations
 
+import os
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -43,7 +44,11 @@ class Revision:
             self.object("StatefulSet"), f"keys-redan-{ordinal}", pods.address_of(ordinal), pods.folder, self._mounts
         )
         if self._program is not TODAY:
+            # The environment of a release has its packages, but not the program itself.
+            (self._mounts / "redan").write_text('#!/bin/sh\nexec python -m kvservice "$@"\n')
+            (self._mounts / "redan").chmod(0o755)
             pod.variables = {name: value for name, value in self._program.environment.items() if value}
+            pod.variables["PATH"] = f"{self._mounts}:{Path(self._program.python).parent}:{os.environ['PATH']}"
             pod.variables["PYTHONPATH"] += f":{self._program.code}"
         pods.pods[ordinal : ordinal + 1] = [pod]
         pod.start()

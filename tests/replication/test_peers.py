@@ -343,6 +343,8 @@ class NameServer(asyncio.DatagramProtocol):
         self._transport.sendto(packet[:2] + b"\x81\x80" + counts + asked + answers, peer)
 
 
+# Only this resolver of gRPC can be given a name server, and a process chooses its resolver once.
+@pytest.mark.environment(GRPC_DNS_RESOLVER="ares")
 async def test_peer_hostname_is_resolved_again_for_every_dial(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     loop = asyncio.get_running_loop()
     transport, names = await loop.create_datagram_endpoint(NameServer, local_addr=("127.0.0.1", 0))

@@ -2,7 +2,7 @@
 
 import os
 
-# gRPC reads it when it is imported. Its own resolver waits for a DNS server also for names that stand in /etc/hosts.
+# gRPC reads it at its first use. Its own resolver waits for a DNS server also for names that stand in /etc/hosts.
 os.environ.setdefault("GRPC_DNS_RESOLVER", "native")
 
 from redan_client.aio import AsyncClient
