@@ -7,7 +7,7 @@
 # The first stage builds Redan, and the second contains only what it needs to run. A node writes only to /data.
 # To build through a PyPI mirror, add --secret id=pip.conf,src=pip.conf. That file does not end up in the image.
 
-FROM python:3.11-slim-bookworm AS build
+FROM python:3.15-slim-trixie AS build
 # The compiled modules need a compiler, libnghttp2 for gRPC, and libssl for TLS between nodes. The versions are not
 # pinned, so that each build gets Debian's security fixes.
 # hadolint ignore=DL3008
@@ -34,14 +34,14 @@ RUN python compiled_modules.py require \
     && python -m venv --without-pip /opt/redan \
     && /opt/build/bin/pip --python /opt/redan/bin/python install --no-index --no-deps /wheels/*.whl
 
-FROM python:3.11-slim-bookworm
+FROM python:3.15-slim-trixie
 # gRPC needs libnghttp2, and backups to S3 need the CA certificates. openssl generates
 # certificates and provides TLS between nodes. The base image's pip is removed, because nothing uses it.
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates libnghttp2-14 openssl \
     && rm -rf /var/lib/apt/lists/* \
-    && rm -rf /usr/local/bin/pip* /usr/local/lib/python3.11/ensurepip /usr/local/lib/python3.11/site-packages/* \
+    && rm -rf /usr/local/bin/pip* /usr/local/lib/python3.15/ensurepip /usr/local/lib/python3.15/site-packages/* \
     && groupadd --gid 10001 redan \
     && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin redan \
     && install --directory --owner 10001 --group 10001 --mode 0750 /data
@@ -65,7 +65,7 @@ LABEL org.opencontainers.image.title="Redan" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}" \
-      org.opencontainers.image.base.name="docker.io/library/python:3.11-slim-bookworm"
+      org.opencontainers.image.base.name="docker.io/library/python:3.15-slim-trixie"
 USER 10001:10001
 WORKDIR /data
 VOLUME /data

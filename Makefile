@@ -1,9 +1,8 @@
 # `make run` starts a node. `make test`, `make test-all`, `make nightly-tests` and `make nightly` run increasingly long
 # test suites; see tests/README.md. `make help` lists the other targets.
-# `make run` and `make test` need Python 3.11 or later, and make.
+# `make run` and `make test` need make and Python; they fetch Python 3.15 if there is none. PYTHON names an interpreter.
 # All other dependencies are installed into .venv and build/, at the versions in the lock files.
 
-PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
@@ -88,7 +87,6 @@ SHELL = .ci/timed
 .SHELLFLAGS = $(or $@,variables)
 endif
 
-export PYTHON
 # Always write .pyc files: tests start hundreds of nodes, and each would otherwise spend a second compiling.
 export PYTHONDONTWRITEBYTECODE :=
 
@@ -96,7 +94,7 @@ export PYTHONDONTWRITEBYTECODE :=
 .DELETE_ON_ERROR:
 
 .PHONY: program
-program: ## Everyday: Install Redan and its pinned dependencies into .venv; also a compiler, if there is none
+program: ## Everyday: Install Redan and its pinned dependencies into .venv; also Python 3.15 and gcc, if missing
 	@install/program
 
 .PHONY: install
@@ -320,18 +318,18 @@ test-image: install chart-tools image ## More tests: Test the image under runc w
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/image $(PYTEST_ARGS)
 
 .PHONY: test-platforms
-test-platforms: debian-deployment ## More tests: Try `make run` and `make test` on a bare Debian 13 and 12 and on Python 3.14, and pip and a wheel; needs root
+test-platforms: debian-deployment ## More tests: Try `make run` and `make test` on a bare Debian 13 and 12, and pip and a wheel; needs root
 	$(BIN)/python -m tests.platforms $(PLATFORMS)
 
 .PHONY: pytest
 pytest: install ## Everyday: Run selected tests: PYTEST_ARGS="tests/persistence -k torn"; those without their tools are skipped
 	$(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
-# The packages in build/lowest hide those of .venv. Only the oldest Python has wheels of all of them.
+# The packages in build/lowest hide those of .venv.
 .PHONY: test-lowest
 test-lowest: export PYTHONPATH = $(CURDIR)/build/lowest
 test-lowest: export TEST_SIZE = sample
-test-lowest: install build/lowest ## More tests: Run the tests of the server and the Python client with the lowest allowed dependencies; needs Python 3.11
+test-lowest: install build/lowest ## More tests: Run the tests of the server and the Python client with the lowest allowed dependencies
 	$(PYTEST) $(SIDE_BY_SIDE) -m 'not (nightly or tools or root or checkers)' $(LOWEST_TESTS) $(PYTEST_ARGS)
 	cd clients/python && ../../$(BIN)/python -m pytest
 
@@ -421,12 +419,12 @@ bench-docs: install ## Benchmarks: Update the published tables and the chart fro
 	$(BIN)/python -m bench.render
 
 .PHONY: wheels
-wheels: ## Release: Build manylinux wheels with the compiled modules into dist; PYTHONS="python3.11 python3.12"
-	@.ci/release/build_wheels $(or $(PYTHONS),$(PYTHON))
+wheels: ## Release: Build a manylinux wheel with the compiled modules into dist
+	@.ci/release/build_wheels
 
 .PHONY: release
-release: chart-tools ## Release: Build wheels, image, chart and notes of this commit into dist; PYTHONS="python3.11 python3.12"
-	@.ci/release/build_release $(or $(PYTHONS),$(PYTHON))
+release: install chart-tools ## Release: Build wheels, image, chart and notes of this commit into dist
+	@.ci/release/build_release
 
 .PHONY: lock
 lock: ## Generated files: Write the lock files from the installed versions
@@ -439,7 +437,7 @@ lock: ## Generated files: Write the lock files from the installed versions
 	if [ -x build/user-tools/mem0/bin/python ]; then build/user-tools/mem0/bin/python .ci/locks/write_locks.py mem0; fi
 	if [ -x build/console-tools/venv/bin/python ]; then build/console-tools/venv/bin/python .ci/locks/write_locks.py console; fi
 	if [ -x build/s3-tools/bin/python ]; then build/s3-tools/bin/python .ci/locks/write_locks.py s3; fi
-	if [ -x build/wheel-tools/3.11/bin/python ]; then build/wheel-tools/3.11/bin/python .ci/locks/write_locks.py wheel; fi
+	if [ -x build/wheel-tools/bin/python ]; then build/wheel-tools/bin/python .ci/locks/write_locks.py wheel; fi
 
 .PHONY: clean
 clean: ## Everyday: Remove the virtual environment and caches; data stays

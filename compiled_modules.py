@@ -133,6 +133,9 @@ def make_plan() -> Plan:
     # The modules use epoll and eventfd, store pointers in 8 bytes, and copy numbers from bytes without swapping them.
     if sys.platform != "linux" or sys.maxsize < 1 << 32 or sys.byteorder != "little":
         raise CannotBuildError("Redan runs only on 64-bit little-endian Linux")
+    # pip runs setup.py before it looks at `requires-python`.
+    if sys.version_info < (3, 15):
+        raise CannotBuildError("Redan needs Python 3.15 or later, and this is {}.{}".format(*sys.version_info))
     if not (python := _try_to_build("#include <Python.h>\nvoid *probe(void) { return PyList_New(0); }", [])):
         # A Python that is not the system's brings its own headers.
         headers = ("python{}.{}-dev".format(*sys.version_info),) if sys.base_prefix == "/usr" else ()

@@ -11,7 +11,8 @@ from typing import Final
 from unittest import mock
 
 import pytest
-from packaging.specifiers import SpecifierSet
+
+from compiled_modules import CannotBuildError, make_plan
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 CLIENTS: Final = ("go", "node", "python")
@@ -53,9 +54,11 @@ def test_package_data_covers_every_non_code_file_type() -> None:
     assert {f"*{suffix}" for suffix in read} == set(settings["package-data"]["*"])
 
 
-def test_the_server_can_be_installed_on_python_3_11_and_later() -> None:
-    served = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
-    assert list(served.filter(["3.10", "3.11", "3.13.5", "3.14"])) == ["3.11", "3.13.5", "3.14"]
+def test_build_refuses_the_pythons_that_the_package_excludes(monkeypatch: pytest.MonkeyPatch) -> None:
+    oldest = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"].removeprefix(">=")
+    monkeypatch.setattr(sys, "version_info", (3, int(oldest.removeprefix("3.")) - 1, 9))
+    with pytest.raises(CannotBuildError, match=f"needs Python {oldest} or later"):
+        make_plan()
 
 
 @pytest.mark.parametrize(

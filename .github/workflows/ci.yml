@@ -19,7 +19,6 @@ jobs:
       fail-fast: false
       matrix:
         job: [server, deployment, clients]
-        python: ["3.11", "3.14"]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
@@ -28,8 +27,6 @@ jobs:
           # The upgrade tests run the programs of earlier releases.
           fetch-depth: 0
       - uses: ./.github/actions/toolchains
-        with:
-          python: ${{ matrix.python }}
       - run: sudo --preserve-env env "PATH=$PATH" .ci/run ${{ matrix.job }}
 
   nightly:
@@ -41,7 +38,5 @@ jobs:
         with:
           fetch-depth: 0
       - uses: ./.github/actions/toolchains
-        with:
-          python: "3.11"
       # A hosted job may take six hours, which is too short for the default number of simulations.
       - run: sudo --preserve-env env "PATH=$PATH" make nightly RUNS=100 SHARD_RUNS=10 MINUTES=20

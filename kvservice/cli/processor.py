@@ -1,6 +1,5 @@
 """Explains why numpy cannot be loaded on an old x86-64 processor, where it would end the process without a message."""
 
-import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -9,15 +8,15 @@ CPU_INFO: Final = Path("/proc/cpuinfo")
 X86_64_V2: Final = frozenset({"cx16", "lahf_lm", "popcnt", "pni", "ssse3", "sse4_1", "sse4_2"})
 """The flags that this level adds, as Linux names them."""
 TOO_OLD: Final = (
-    "the installed numpy needs a processor with x86-64-v2, and this one lacks {}; give a virtual machine a newer "
-    "type of processor, such as `host`, or run `pip install 'numpy<2.4'`"
+    "Redan needs a processor with x86-64-v2, and this one lacks {}; give a virtual machine a newer type of processor, "
+    "such as `host`"
 )
 
 
 def processor_problem() -> str:
-    """Return why the installed numpy does not run on this processor; empty if it does."""
+    """Return why numpy does not run on this processor; empty if it does."""
     missing = _missing_flags()
-    return TOO_OLD.format(", ".join(sorted(missing))) if missing and not _can_import_numpy() else ""
+    return TOO_OLD.format(", ".join(sorted(missing))) if missing else ""
 
 
 def _missing_flags() -> frozenset[str]:
@@ -28,11 +27,3 @@ def _missing_flags() -> frozenset[str]:
             if name.strip() == "flags" and "lm" in flags.split():
                 return X86_64_V2 - set(flags.split())
     return frozenset()
-
-
-def _can_import_numpy() -> bool:
-    # Earlier versions and the builds of distributions need less, so the version does not decide it.
-    import subprocess
-
-    command = [sys.executable, "-P", "-c", "import numpy"]
-    return subprocess.run(command, capture_output=True, check=False).returncode == 0

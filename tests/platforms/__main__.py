@@ -25,7 +25,6 @@ from tests.platforms.systems import (
     repository_of_one_commit,
     shallow_clone,
     source_archive,
-    with_conda_python,
 )
 
 LOGS = ROOT / "build" / "platforms"
@@ -33,10 +32,11 @@ PYTEST_SUMMARY = re.compile(r"^((?:\d+ \w+, )*\d+ \w+) in \d+\.\d+s", re.MULTILI
 PIP_INSTALL = ("../environment/bin/pip", "install")
 SERVE = ("../environment/bin/redan", "serve", "--data-dir", "../data")
 FROM_GIT = "git+file:///home/newcomer/redan"
-COMPILER = ("gcc", "libc6-dev", "python3-dev")
+COMPILER = ("gcc", "libc6-dev")
 LIBRARIES = ("liblua5.1-0-dev", "libnghttp2-dev", "libssl-dev")
 
 as_user = partial(in_bare_debian, suite="bookworm", user=ORDINARY_USER)
+with_python = partial(as_user, has_python=True)
 
 
 def try_make(copy: Copy) -> str:
@@ -51,7 +51,10 @@ def try_make(copy: Copy) -> str:
 
 def try_pip(copy: Copy) -> str:
     """Install from git, on a system that has none of the C libraries."""
-    assert copy.run("python3", "-m", "venv", "../environment") == 0
+    assert copy.run("python3", "-m", "venv", "../older") == 0
+    assert copy.run("../older/bin/pip", "install", FROM_GIT) != 0
+    assert "Redan needs Python 3.15 or later, and this is 3.11" in copy.log.read_text()
+    assert copy.run("python3.15", "-m", "venv", "../environment") == 0
     assert copy.run(*PIP_INSTALL, FROM_GIT) == 0
     check_writes_survive_a_kill(lambda variables: copy.start(*SERVE, **variables), copy.log, uses_grpc_aio=True)
     return "pip installs from git, and the node serves, runs a script and warns about grpc.aio"
@@ -59,11 +62,11 @@ def try_pip(copy: Copy) -> str:
 
 def try_wheel(copy: Copy) -> str:
     """Build a wheel on a Debian with all C libraries, and install it on one that has no compiler."""
-    assert copy.run("python3", "-m", "venv", "../environment") == 0
+    assert copy.run("python3.15", "-m", "venv", "../environment") == 0
     assert copy.run(*PIP_INSTALL, FROM_GIT) != 0
-    assert "apt-get install gcc libc6-dev python3.11-dev" in copy.log.read_text()
+    assert "apt-get install gcc libc6-dev" in copy.log.read_text()
     with tempfile.TemporaryDirectory(prefix="redan-platform-") as place:
-        builder = as_user(Path(place), copy.log, copy_sources=source_archive, added=COMPILER + LIBRARIES)
+        builder = with_python(Path(place), copy.log, copy_sources=source_archive, added=COMPILER + LIBRARIES)
         assert builder.run("make", "wheels") == 0
         [wheel] = builder.folder.glob("dist/*.whl")
         shutil.copy(wheel, copy.folder)
@@ -75,9 +78,8 @@ def try_wheel(copy: Copy) -> str:
 PLATFORMS = {
     "debian-13-root": (partial(in_bare_debian, suite="trixie", user=0, copy_sources=shallow_clone), try_make),
     "debian-12-user": (partial(as_user, copy_sources=source_archive), try_make),
-    "debian-12-pip": (partial(as_user, copy_sources=repository_of_one_commit, added=COMPILER), try_pip),
-    "debian-12-wheel": (partial(as_user, copy_sources=repository_of_one_commit), try_wheel),
-    "conda-python": (with_conda_python, try_make),
+    "debian-12-pip": (partial(with_python, copy_sources=repository_of_one_commit, added=COMPILER), try_pip),
+    "debian-12-wheel": (partial(with_python, copy_sources=repository_of_one_commit), try_wheel),
 }
 """How to set each up, and what to try there."""
 
@@ -102,7 +104,7 @@ def main() -> int:
     names = parser.parse_args().names or list(PLATFORMS)
     if unknown := set(names) - PLATFORMS.keys():
         parser.error(f"there is no platform {', '.join(unknown)}")
-    if os.getuid() != 0 and any(name.startswith("debian") for name in names):
+    if os.getuid() != 0:
         parser.error("a bare Debian needs root")
     LOGS.mkdir(parents=True, exist_ok=True)
     failed = [name for name in names if not try_platform(name)]

@@ -1,6 +1,6 @@
-"""Copies of the checked-out commit, on this machine or in a bare Debian, in which commands run as a newcomer's would.
+"""Copies of the checked-out commit in a bare Debian, in which commands run as a newcomer's would.
 
-Leaves to the caller: being root, for a bare Debian.
+Leaves to the caller: being root.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from pathlib import Path
 
 from tests.harness.process import ROOT
 
-NEWEST_PYTHON = "3.14"
 ORDINARY_USER = 1000
 COMMAND_SECONDS_MAX = 3600
 HOST_FILES = ("/etc/hosts", "/etc/resolv.conf")
@@ -82,28 +81,25 @@ def repository_of_one_commit(folder: Path) -> None:
         subprocess.run(["git", *words], cwd=folder, check=True)
 
 
-def conda_python(version: str) -> Path:
-    """Install a Python of conda-forge into build/, and return its program."""
-    folder = ROOT / "build" / f"python-{version}"
-    subprocess.run([sys.executable, ROOT / "install/conda_packages.py", folder, f"python={version}"], check=True)
-    return folder / "bin" / "python"
+def add_python(root: Path) -> None:
+    """Install conda-forge's Python into a bare Debian, as python3.15."""
+    subprocess.run(
+        [sys.executable, ROOT / "install/conda_packages.py", f"{root}:/opt/python", "python=3.15"], check=True
+    )
+    (root / "usr/local/bin/python3.15").symlink_to("/opt/python/bin/python3.15")
 
 
-def with_conda_python(place: Path, log: Path) -> Copy:
-    """Return a shallow clone on this machine that uses the newest Python."""
-    shallow_clone(place / "redan")
-    # Settings of an outer make, or of CI, are not a newcomer's.
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("MAKE", "TEST_", "REDAN_"))}
-    return Copy(place / "redan", log, inherited | {"PYTHON": str(conda_python(NEWEST_PYTHON))})
-
-
-def in_bare_debian(place: Path, log: Path, suite: str, user: int, copy_sources, added: Sequence[str] = ()) -> Copy:
+def in_bare_debian(
+    place: Path, log: Path, suite: str, user: int, copy_sources, added: Sequence[str] = (), has_python: bool = False
+) -> Copy:
     """Return a copy in a Debian that has only what the README asks for, and the ``added`` packages."""
     root, home = place / "root", place / "root/home/newcomer"
     packages = ",".join(["--include=python3-venv,make,git,ca-certificates", *added])
     subprocess.run(
         ["mmdebstrap", "--quiet", "--variant=minbase", packages, "--skip=output/dev", suite, root], check=True
     )
+    if has_python:
+        add_python(root)
     for name in HOST_FILES:
         shutil.copyfile(name, f"{root}{name}")
     shutil.copyfile(ssl.get_default_verify_paths().cafile, f"{root}{CA_BUNDLE}")

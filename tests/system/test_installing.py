@@ -52,7 +52,7 @@ def filled_folder_of_wheels() -> Path:
     """Return a folder with what installing needs, as wheels: a package that has none fails here."""
     WHEELS.mkdir(parents=True, exist_ok=True)
     builder = pins("requirements-dev.lock", "(?:cython|pip|setuptools)")
-    demo = pins("requirements-dev.lock", "(?:redis|async-timeout)")
+    demo = pins("requirements-dev.lock", "redis")
     wanted = [pins("requirements.lock"), builder, demo, pins(".ci/locks/wheel-tools/requirements.lock")]
     options = ["--quiet", "--no-deps", "--only-binary", ":all:", "--dest", str(WHEELS)]
     with (WHEELS / "lock").open("a+") as lock:
@@ -73,10 +73,10 @@ class Newcomer:
         self.home = home
         self.clone = home / "redan"
         self.address = f"127.7.{os.getpid() // 250 % 250}.{os.getpid() % 250 + 1}"
-        self.python = "/usr/bin/python3"
+        self.python = os.path.realpath(sys.executable)
         self.user: int | None = NOBODY if os.getuid() == 0 else None
-        if self.run(self.python, "-c", "import sys, ensurepip; sys.exit(sys.version_info < (3, 11))", check=False):
-            self.python, self.user = getattr(sys, "_base_executable", sys.executable), None
+        if self.run("env", self.python, "-c", "import ensurepip", check=False):
+            self.user = None
 
     def environment(self) -> dict[str, str]:
         ports = {"RESP": 6379, "GRPC": 7400, "PEER": 7401, "ADMIN": 7402}
