@@ -37,13 +37,13 @@ static long long now_ns(void) {
 }
 
 static struct sockaddr_in address_of(int port) {
-    return (struct sockaddr_in){AF_INET, htons(port), {htonl(INADDR_LOOPBACK)}};
+    return (struct sockaddr_in){.sin_family = AF_INET, .sin_port = htons(port), .sin_addr = {htonl(INADDR_LOOPBACK)}};
 }
 
 static void watch(int descriptor, int its_partner) {
     if (descriptor < 0 || descriptor >= SOCKETS_MAX) perror("distance"), exit(1);
     setsockopt(descriptor, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
-    polled[descriptor] = (struct pollfd){descriptor, POLLIN};
+    polled[descriptor] = (struct pollfd){.fd = descriptor, .events = POLLIN};
     partner[descriptor] = its_partner;
     if (descriptor >= descriptor_count) descriptor_count = descriptor + 1;
 }

@@ -13,8 +13,8 @@ static int sleep_for_sync(void) {
     return 0;
 }
 
-int fsync(int file) { return sleep_for_sync(); }
-int fdatasync(int file) { return sleep_for_sync(); }
+int fsync(int) { return sleep_for_sync(); }
+int fdatasync(int) { return sleep_for_sync(); }
 
 /* Redan writes and syncs its log with one call. */
 ssize_t pwritev2(int file, const struct iovec *parts, int count, off_t offset, int flags) {

@@ -56,7 +56,7 @@ __attribute__((constructor)) static void start(void) {
 }
 
 static void begin_turn(void) {
-    static volatile char other_data[CACHE_BYTES];
+    [[maybe_unused]] static volatile char other_data[CACHE_BYTES];
     for (int at = 0; is_counting && at < CACHE_BYTES; at += 64) other_data[at] = 0;
     report.wakes++;
     is_in_turn = 1;
@@ -144,7 +144,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     return 0;
 }
 
-int gettimeofday(struct timeval *restrict time, void *restrict zone) {
+int gettimeofday(struct timeval *restrict time, void *restrict) {
     struct timespec exact;
     clock_gettime(CLOCK_REALTIME, &exact);
     *time = (struct timeval){exact.tv_sec, exact.tv_nsec / 1000};

@@ -61,7 +61,7 @@ static void delay_syncs(int listener, volatile struct control *control) {
         int64_t began_us;
     } held[HELD_MAX];
     for (size_t first = 0, end = 0;;) {
-        struct pollfd polled = {listener, end - first < HELD_MAX ? POLLIN : 0};
+        struct pollfd polled = {.fd = listener, .events = end - first < HELD_MAX ? POLLIN : 0};
         struct seccomp_notif call = {0};
         if (poll(&polled, 1, first < end ? POLL_MS : -1) > 0 && !ioctl(listener, SECCOMP_IOCTL_NOTIF_RECV, &call)) {
             held[end++ % HELD_MAX] = (struct held_sync){call.id, now_us()};

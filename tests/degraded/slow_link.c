@@ -37,7 +37,7 @@ int main(int argc, char **argv) {
             struct packet *packet = &packets[first % PACKETS_MAX];
             if (write(STDOUT_FILENO, packet->bytes, packet->size) < 0) err(1, "write");
         }
-        struct pollfd polled = {STDIN_FILENO, end - first < PACKETS_MAX ? POLLIN : 0};
+        struct pollfd polled = {.fd = STDIN_FILENO, .events = end - first < PACKETS_MAX ? POLLIN : 0};
         int timeout_ms = first < end ? (packets[first % PACKETS_MAX].due_ns - now_ns()) / 1000000 : 0;
         if (poll(&polled, 1, first == end ? -1 : timeout_ms > POLL_MS ? timeout_ms : POLL_MS) <= 0) continue;
 
