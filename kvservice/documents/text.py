@@ -54,10 +54,8 @@ def document_of(text: bytes) -> Document:
     check_limits(text)
     try:
         compact = encode(decode(text)) if len(text) <= PIECE_BYTES else _compact_in_pieces(text)
-    except UnicodeDecodeError:
-        raise RequestError("invalid JSON: the text is not UTF-8") from None
-    except msgspec.DecodeError:
-        raise RequestError("invalid JSON: a syntax error, or a number out of range") from None
+    except msgspec.DecodeError as error:
+        raise RequestError(spelling.problem_of(error)) from None
     if compact == text:
         return Document(text)
     check_size(len(compact))  # 1e15 has become longer.

@@ -9,9 +9,12 @@ import os
 import pickle
 import subprocess
 from random import Random
+from zlib import crc32
 
 import pytest
 
+from kvservice.documents import spelling
+from kvservice.documents.text import PIECE_BYTES
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp3
 from kvservice.state_machine.machine import Machine
@@ -32,6 +35,10 @@ FIRST_LEVELS = {
 }
 CALLS = 300
 """The number of calls of each command that has new options."""
+JSON_PARTS = (
+    *(b"{", b"}", b"[", b"]", b",", b":", b'"', b'"a"', b"1", b"0", b"-", b".5", b"e22", b"e999", b"null", b"\n"),
+    *(b"\\", b"\\n", b"\\u00e9", b"\\ud83d", b"\\udea2", b"\xc3\xa9", b"\xc3", b"\xff", b"\xed\xa0\x80", b"\x7f"),
+)
 IMPORTS = "from kvservice.state_machine.machine import Machine; from kvservice.node.commands.registry import TABLE"
 """The programs below run in the release."""
 REPLAY = """
@@ -93,6 +100,31 @@ def test_options_of_level_3_fail_in_a_log_of_level_2_as_they_do_in_the_release()
         for machine in (called, replayed):
             machine.end_entry()
             assert f"{encode_resp3(replies)!r} {machine.digests.value}" == theirs, call
+
+
+@pytest.mark.slow
+def test_valid_and_invalid_json_has_the_same_replies_and_digests_as_in_the_release():
+    rng, log = Random(1), [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % LEVELS[LATEST]]]
+    texts = [*spelling.CASES, *(b"".join(rng.choices(JSON_PARTS, k=rng.randrange(1, 5))) for _ in range(ENTRIES))]
+    for number, text in enumerate(texts):
+        padding = b" " * PIECE_BYTES * (number % 10 == 0)
+        log += ([b"JSON.SET", b"k", b"$", form % text + padding] for form in (b"%b", b'["%b"]', b'{"%b":1}'))
+    machine = Machine(TABLE, 16, Random)
+    for index, (call, theirs) in enumerate(zip(log, printed_by(LATEST, CALL, (START_MS, log)), strict=True), 1):
+        machine.begin_entry(index, 1, START_MS + 10 * index, encode_commands([call]))
+        replies = machine.execute(0, [TABLE.spec_for(call)], [call])
+        machine.end_entry()
+        assert f"{encode_resp3(replies)!r} {machine.digests.value}" == theirs, call[-1].rstrip()
+
+
+def test_random_source_draws_what_it_drew_on_python_3_11():
+    """SPOP in a log depends on ``randrange``, whose results Python does not promise to keep."""
+    drawn = [
+        rng.randrange(0, size)
+        for rng in map(Random, [*range(3000), 2**32, 2**33 + 1, 2**63])
+        for size in (1, 2, 3, 10, 128, 1000, 2**31, 2**32, 2**40 + 1)
+    ]
+    assert crc32(repr(drawn).encode()) == 2143534798
 
 
 def is_whole(call):

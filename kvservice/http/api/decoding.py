@@ -19,6 +19,7 @@ from msgspec.inspect import IntType, ListType, Metadata, StructType, Type, Union
 from starlette.requests import ClientDisconnect
 
 from kvservice.dispatch.admission.entry_sizes import CARRIED_BYTES_MAX
+from kvservice.documents.spelling import NOT_UTF8, problem_of
 from kvservice.grpc.calls import Gate
 from kvservice.grpc.decoded_memory import FIELD_BYTES
 from kvservice.grpc.field_counts import count_json_values
@@ -138,9 +139,9 @@ def body_of(body: bytearray, shape: type[Strict]) -> Strict:
     except msgspec.ValidationError as error:
         raise InvalidField("body", _explained(str(error), shape)) from None
     except msgspec.DecodeError as error:
+        if problem_of(error) == NOT_UTF8:
+            raise InvalidField("body", 'it is not UTF-8; convert it, or send other bytes as {"base64": "…"}') from None
         raise InvalidField("body", str(error)) from None
-    except UnicodeDecodeError:
-        raise InvalidField("body", 'it is not UTF-8; convert it, or send other bytes as {"base64": "…"}') from None
     finally:
         body.clear()
 

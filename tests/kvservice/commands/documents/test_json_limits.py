@@ -157,7 +157,12 @@ def test_document_of_1_kb_takes_little_more_memory_than_its_text():
 def test_short_and_long_json_have_the_expected_spelling():
     assert not spelling.DIFFERS
     for text, expected in spelling.CASES.items():
-        assert expected is None or document_of(text + b" " * texts.PIECE_BYTES).text == expected
+        assert isinstance(expected, str) or document_of(text + b" " * texts.PIECE_BYTES).text == expected
+
+
+@pytest.mark.parametrize("text", [text for text, expected in spelling.CASES.items() if isinstance(expected, str)])
+def test_invalid_json_has_the_expected_error(text):
+    assert InProcess().run(b"JSON.SET", b"k", b"$", text).text == f"ERR {spelling.CASES[text]}".encode()
 
 
 def test_node_with_another_json_spelling_refuses_writes_and_stops_at_a_logged_one(monkeypatch):

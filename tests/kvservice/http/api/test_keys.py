@@ -108,7 +108,7 @@ def test_http_db_parameter_selects_database(http, resp):
         ("key=k", '{"value": "v", "ttl_ms": 1, "expire_at_ms": 1}', "exclude"),
         ("key=k", '{"value": {"base64": "?"}}', "base64"),
         ("key=k", '{"value": "\\udc00"}', "surrogate"),
-        ("key=k", b'{"value": "\xff"}', "utf-8"),
+        ("key=k", b'{"value": "\xff"}', "it is not utf-8; convert it"),
         ("key=k", '{"value": {"name": "x"}}', '`value` is a string or {"base64": "…"}; send a number or a document as'),
         ("key=k", '{"value": 5}', "`value` is a string or"),
         ("key=k", '{"value": "v"}'.encode("utf-16"), "encoded in utf-16; send it as utf-8"),
