@@ -6,6 +6,8 @@ import base64
 import http.client
 import json
 import re
+import socket
+import ssl
 import sys
 import threading
 import time
@@ -20,6 +22,7 @@ import redis
 import yaml
 
 from helm.redan.files import make_secret
+from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.helm.charts import CHART, one, ran
 
@@ -35,6 +38,11 @@ class FakeApi(HTTPServer):
         self.secrets: dict[str, Any] = {}
         self.seen: list[tuple[str, str | None]] = []
         self.refuses = False
+        self.tls: ssl.SSLContext | None = None
+
+    def get_request(self) -> tuple[socket.socket, Any]:
+        accepted, address = super().get_request()
+        return self.tls.wrap_socket(accepted, server_side=True) if self.tls else accepted, address
 
 
 class _Requests(BaseHTTPRequestHandler):
@@ -92,6 +100,25 @@ def test_helm_secret_job_creates_password_once_and_never_overwrites_it(
     assert re.fullmatch(r"[A-Za-z0-9]{32}", password)
     assert api.seen == [("/api/v1/namespaces/shop/secrets", "Bearer a-token")] * 2
     assert password not in "".join(capsys.readouterr())
+
+
+@pytest.mark.parametrize("is_trusted", [True, False])
+def test_helm_secret_job_verifies_the_api_with_a_ca_that_has_no_key_usage(
+    api: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_trusted: bool
+) -> None:
+    signer = authority(tmp_path, "cluster")
+    (tmp_path / "ca.crt").write_bytes((signer if is_trusted else authority(tmp_path, "other")).read_bytes())
+    (tmp_path / "token").write_text("a-token")
+    certificate(tmp_path, "api", signer)
+    api.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    api.tls.load_cert_chain(tmp_path / "api.crt", tmp_path / "api.key")
+    monkeypatch.setattr(make_secret, "ACCOUNT", tmp_path)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(api.server_port))
+    monkeypatch.setattr(sys, "argv", ["-c", "--namespace=shop", "--secret=auth/password", "--instance=keys"])
+    with pytest.raises(SystemExit, match=r"^0$") if is_trusted else pytest.raises(ssl.SSLCertVerificationError):
+        make_secret.main()
+    assert [*api.secrets] == (["auth"] if is_trusted else [])
 
 
 def test_helm_secret_job_generates_distinct_passwords() -> None:

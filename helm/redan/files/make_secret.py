@@ -116,6 +116,8 @@ def main() -> None:
     """Create the secrets; exit code 1 if that fails for any of them."""
     arguments = parse(sys.argv[1:])
     trusted = ssl.create_default_context(cafile=str(ACCOUNT / "ca.crt"))
+    # The certificates of older clusters lack extensions that Python demands by default, and that kubectl does without.
+    trusted.verify_flags &= ~ssl.VERIFY_X509_STRICT
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ.get("KUBERNETES_SERVICE_PORT", "443"))
     token = (ACCOUNT / "token").read_text(encoding="ascii")
     is_missing = False
