@@ -136,7 +136,7 @@ def _context(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl.SS
         context = ssl.create_default_context(cafile=cacert)
     except OSError as error:
         raise ValueError(f"{cacert} cannot be read as certificates in PEM: {error.strerror}") from None
-    # From 3.13 on, Python rejects a CA without a key usage. `openssl req -x509` makes such CAs, and Redis accepts them.
+    # By default, Python rejects a CA without a key usage. `openssl req -x509` makes such CAs, and Redis accepts them.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     try:
         if cert is not None:

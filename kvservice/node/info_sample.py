@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import resource
 import time
-from collections.abc import Callable, Mapping, Sequence
-from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Mapping, Sequence
+from functools import cached_property, lru_cache
+from typing import TYPE_CHECKING, Final
 
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.lazy_free import waiting_bytes, waiting_keys
@@ -36,17 +36,6 @@ type Parts = Mapping[str, Value]
 
 TTL_SAMPLES: Final = 64
 """avg_ttl is the mean of this many keys. Some tools call INFO every second, so it must not scan all keys."""
-
-
-class _Once[Result]:
-    """A cached property without the lock that Python 3.11 takes, which costs more than most of these values."""
-
-    def __init__(self, compute: Callable[[Any], Result]) -> None:
-        self._compute, self._name = compute, compute.__name__
-
-    def __get__(self, reading: object, _owner: type) -> Result:
-        value = reading.__dict__[self._name] = self._compute(reading)
-        return value
 
 
 class Reading:
@@ -77,68 +66,68 @@ class Reading:
             usage = self._usages[who] = resource.getrusage(who)
         return usage
 
-    @_Once
+    @cached_property
     def blocking_keys(self) -> tuple[int, int]:
         """See ``ThisNode.count_blocking_keys``."""
         return self.node.count_blocking_keys()
 
-    @_Once
+    @cached_property
     def tracked(self) -> tuple[int, int, int]:
         """See ``ThisNode.count_tracked``."""
         return self.node.count_tracked()
 
-    @_Once
+    @cached_property
     def lua_bytes(self) -> int:
         """Memory of the Lua state."""
         return self.node.lua_bytes()
 
-    @_Once
+    @cached_property
     def filled_databases(self) -> list[Database]:
         """The databases that have keys."""
         return [database for database in self.databases if database.key_count]
 
-    @_Once
+    @cached_property
     def shards(self) -> ShardsSummary | None:
         """The shards; None if the cluster is not prepared for them."""
         return summary_of(self.node.shard_map)
 
-    @_Once
+    @cached_property
     def own_shard(self) -> ShardSummary | None:
         """The shard of this node."""
         shards = self.shards
         return next((each for each in shards.shards if each.number == shards.own), None) if shards else None
 
-    @_Once
+    @cached_property
     def used_bytes(self) -> int:
         """Memory of the keyspace."""
         return self.node.machine.memory.used_bytes
 
-    @_Once
+    @cached_property
     def peak_bytes(self) -> int:
         """The highest value that ``used_bytes`` has had."""
         return max(self.used_bytes, self.stats.peak_memory_bytes)
 
-    @_Once
+    @cached_property
     def dataset_bytes(self) -> int:
         """Memory of keys, values and expiry times, without the tables' trees and the indexes."""
         return min(self.used_bytes, sum([database.bytes_used for database in self.databases]))
 
-    @_Once
+    @cached_property
     def loop_counts(self) -> tuple[int, int]:
         """See ``Stats.loop_counts``."""
         return self.stats.loop_counts()
 
-    @_Once
+    @cached_property
     def peer_traffic(self) -> PeerTraffic:
         """See ``Stats.peers``."""
         return self.stats.peers
 
-    @_Once
+    @cached_property
     def is_master(self) -> bool:
         """Whether clients that look for a writable node should use this one."""
         return self.node.group.is_master
 
-    @_Once
+    @cached_property
     def footprint(self) -> Footprint:
         """Measured once in a turn, because it visits every client, and many clients send INFO when they reconnect."""
         node, turn = self.node, self.loop_counts[0]
@@ -157,33 +146,33 @@ class Reading:
         """Memory of all clients."""
         return self.footprint.client_bytes
 
-    @_Once
+    @cached_property
     def key_count(self) -> int:
         """Keys of all databases."""
         return sum([database.key_count for database in self.filled_databases])
 
-    @_Once
+    @cached_property
     def keys_to_free(self) -> int:
         """Keys that FLUSHALL dropped and lazy free has not freed yet."""
         return waiting_keys(self.databases)
 
-    @_Once
+    @cached_property
     def bytes_to_free(self) -> int:
         """An estimate of the memory that lazy free has not freed yet."""
         return waiting_bytes(self.databases)
 
-    @_Once
+    @cached_property
     def keys_to_save(self) -> int:
         """Keys that the running snapshot has to save; 0 if none is running."""
         return self.key_count if self.node.snapshots.in_progress else 0
 
-    @_Once
+    @cached_property
     def needed_bytes(self) -> int:
         """The memory that the process should need: the program, the keyspace, buffers, and what waits to be freed."""
         waiting = self.node.consensus.bytes_pending + self.bytes_to_free
         return self.stats.startup_bytes + self.used_bytes + self.client_bytes + waiting
 
-    @_Once
+    @cached_property
     def fragmentation(self) -> float:
         """Resident memory divided by ``needed_bytes``; near 1 unless freed memory is fragmented or kept."""
         return ratio(self.resident_bytes, self.needed_bytes)
@@ -198,7 +187,7 @@ class Reading:
         """The percentage of the keys with a TTL that have expired and are not removed yet."""
         return 100 * ratio(self.expired_keys_stored, sum([db.expiry_count for db in self.filled_databases]))
 
-    @_Once
+    @cached_property
     def expired_keys_stored(self) -> int:
         """An estimate of the keys that have expired and are not removed yet."""
         return sum([db.table.estimate_due(db.clock.due_by(self.now_ms)) for db in self.filled_databases])
@@ -218,7 +207,7 @@ class Reading:
             for number, ((host, port), offset, is_loading) in enumerate(replicas_of(self.node, self.session))
         }
 
-    @_Once
+    @cached_property
     def _members(self) -> Sequence[MemberView]:
         return self.node.group.members()
 

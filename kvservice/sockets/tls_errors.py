@@ -1,8 +1,8 @@
 """Empties OpenSSL's error queue, which all TLS connections of a thread share.
 
-Python 3.13.5 with OpenSSL 3.5, among others, leaves the error of a failed system call in the queue. The next read or
-write that has to wait, on any connection, then fails with that error. asyncio's TLS causes no such errors, because it
-does not give OpenSSL the socket.
+With OpenSSL 3.5, the ssl module can leave the error of a failed system call in the queue. The next read or write that
+has to wait, on any connection, then fails with that error. asyncio's TLS causes no such errors, because it does not
+give OpenSSL the socket.
 
 Leaves to the caller: calling it after a handshake, a shutdown, or a failed read or write of an ``ssl.SSLSocket``.
 Reference: SSL_get_error(3); https://github.com/python/cpython/issues/148594.

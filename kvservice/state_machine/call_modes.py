@@ -38,7 +38,7 @@ class Mode(Enum):
     """Like DELEGATED, but runs ``spec.begin``, which returns a ``Walk`` or None."""
 
 
-# On Python 3.11 a global is faster to look up than a member of an enum.
+# A global is faster to look up than a member of an enum.
 TOP_LEVEL: Final = Mode.TOP_LEVEL
 SLICED: Final = Mode.SLICED
 NESTED: Final = Mode.NESTED

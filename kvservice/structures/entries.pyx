@@ -14,7 +14,6 @@ from kvservice.structures.listpack_sizes cimport element_bytes, integer_element_
 
 cdef extern from *:
     """
-    #if PY_VERSION_HEX >= 0x030D0000
     static int redan_id_at(PyObject *number, unsigned char *bytes) {
         Py_ssize_t needed = PyLong_AsNativeBytes(number, bytes, 16,
             Py_ASNATIVEBYTES_LITTLE_ENDIAN | Py_ASNATIVEBYTES_UNSIGNED_BUFFER | Py_ASNATIVEBYTES_REJECT_NEGATIVE);
@@ -24,15 +23,6 @@ cdef extern from *:
     static PyObject *redan_number_at(const unsigned char *bytes) {
         return PyLong_FromUnsignedNativeBytes(bytes, 16, Py_ASNATIVEBYTES_LITTLE_ENDIAN);
     }
-    #else
-    /* Before 3.13 there are only private functions for this. */
-    static int redan_id_at(PyObject *number, unsigned char *bytes) {
-        return _PyLong_AsByteArray((PyLongObject *)number, bytes, 16, 1, 0);
-    }
-    static PyObject *redan_number_at(const unsigned char *bytes) {
-        return _PyLong_FromByteArray(bytes, 16, 1, 0);
-    }
-    #endif
     """
     int redan_id_at(object number, unsigned char *to) except -1
     object redan_number_at(const unsigned char *at)

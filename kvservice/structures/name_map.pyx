@@ -48,8 +48,6 @@ cdef class NameMap:
     def __setitem__(self, name, item):
         self._unshare()
         self.shared[name] = self._own[name] = item
-        untracked(self.shared)
-        untracked(self._own)
 
     def pop(self, name):
         item = self[name]

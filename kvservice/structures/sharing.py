@@ -16,7 +16,7 @@ _UNSHARED: Final = _references_to([object()], 0)
 def is_last_shared(items: Sequence[object]) -> bool:
     """Return whether anything refers to the last item, apart from ``items``.
 
-    The caller must not hold the item in a local variable: from Python 3.14 on, not every variable is counted.
+    The caller must not hold the item in a local variable: Python does not count every variable.
     """
     return _references_to(items, -1) > _UNSHARED
 

@@ -88,13 +88,13 @@ class LeaseTable:
     """All leases."""
 
     def __init__(self) -> None:
-        self._leases: dict[int, Lease] = {}
+        self._leases: dict[int, Lease] = untracked({})
         """In creation order, which is also the order of their numbers."""
         self._numbers: IdMap[None] = IdMap()
         """Their numbers, in which a page of a listing finds its start."""
         self._places: dict[Place, int] = untracked({})
         """The lease that each key was attached to. Some of these keys are detached by now."""
-        self._attached: dict[int, dict[Place, None]] = {}
+        self._attached: dict[int, dict[Place, None]] = untracked({})
         """The same keys by lease; only for leases that have any."""
         self._last_number = self._set_back_ms = 0
         self._deadlines: list[tuple[int, int]] = untracked([])
@@ -136,7 +136,6 @@ class LeaseTable:
 
     def _store(self, lease: Lease) -> None:
         self._leases[lease.number] = untracked(lease)
-        untracked(self._leases)
 
     def live(self, number: int, is_expired: Callable[[int], bool]) -> Lease:
         """Return a lease that has not expired according to ``is_expired``. Raise LeaseNotFound."""
@@ -247,7 +246,6 @@ class LeaseTable:
     def _attach(self, number: int, place: Place) -> None:
         self._places[untracked(place)] = number
         self._attached.setdefault(number, untracked({}))[place] = None
-        untracked(self._attached)
         self.bytes_used += KEY_BYTES + len(place[1])
         self._digest += _digest_of(number, place)
 

@@ -47,10 +47,7 @@ class LockWait(NamedTuple):
 
 def _put[Key, Part](groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes, part: Part) -> None:
     """Add a name to its group, which may be new."""
-    group = groups.setdefault(key, {})
-    group[name] = part
-    untracked(group)
-    untracked(groups)
+    groups.setdefault(key, untracked({}))[name] = part
 
 
 def _discard[Key, Part](groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes) -> None:
@@ -65,14 +62,14 @@ class Locks:
     """All locks."""
 
     def __init__(self) -> None:
-        self._held: dict[bytes, Lock] = {}
-        self._names: dict[int, dict[bytes, None]] = {}
+        self._held: dict[bytes, Lock] = untracked({})
+        self._names: dict[int, dict[bytes, None]] = untracked({})
         """Names of the locks that each lease holds, if it holds any."""
-        self._waits: dict[bytes, LockWait] = {}
+        self._waits: dict[bytes, LockWait] = untracked({})
         """By call name, in log order."""
-        self._queues: dict[bytes, dict[bytes, LockWait]] = {}
+        self._queues: dict[bytes, dict[bytes, LockWait]] = untracked({})
         """The same by lock."""
-        self._calls: dict[int, dict[bytes, None]] = {}
+        self._calls: dict[int, dict[bytes, None]] = untracked({})
         """Calls of each lease, if any waits."""
         self.digest = 0
         self.bytes_used = 0
@@ -123,7 +120,6 @@ class Locks:
 
     def _hold(self, lock: Lock) -> None:
         self._held[lock.name] = untracked(lock)
-        untracked(self._held)
         _put(self._names, lock.lease, lock.name, None)
         self.bytes_used += LOCK_BYTES + len(lock.name)
         self.digest += checksum_of(lock)
@@ -147,7 +143,6 @@ class Locks:
 
     def _wait(self, wait: LockWait) -> None:
         self._waits[wait.call] = untracked(wait)
-        untracked(self._waits)
         _put(self._queues, wait.lock, wait.call, wait)
         _put(self._calls, wait.lease, wait.call, None)
         self.digest += checksum_of(wait)

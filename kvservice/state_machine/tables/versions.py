@@ -69,14 +69,13 @@ class _OfDatabase:
     __slots__ = ("bytes_used", "digest", "keys")
 
     def __init__(self) -> None:
-        self.keys: OrderedDict[bytes, KeyVersion] = OrderedDict()
+        self.keys: OrderedDict[bytes, KeyVersion] = untracked(OrderedDict())
         """Least recently read first."""
         self.bytes_used = self.digest = 0
 
     def put(self, noted: KeyVersion) -> None:
         """Store a version, without changing the sums."""
         self.keys[noted.key] = untracked(noted)
-        untracked(self.keys)
 
 
 class VersionTable:

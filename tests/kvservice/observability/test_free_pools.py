@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import platform
 import random
+import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -45,3 +48,15 @@ def test_objects_in_partly_used_pools_stay_intact(object_bytes: int, kept_share:
     while pools.held_bytes:
         pools.release()
     assert all(made == text(number) for number, made in kept.items())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("allocator", ["malloc", "mimalloc", "pymalloc_debug"])
+def test_objects_stay_intact_with_another_allocator(allocator: str) -> None:
+    code = (
+        "from tests.kvservice.observability.test_free_pools import *\n"
+        "for size in range(BLOCK_BYTES - 32, BLOCK_BYTES + 33, 16):\n"
+        "    test_objects_in_partly_used_pools_stay_intact(size, 0.1)"
+    )
+    environment = os.environ | {"PYTHONMALLOC": allocator}
+    subprocess.run([sys.executable, "-c", code], env=environment, cwd=Path(__file__).parents[3], check=True)
