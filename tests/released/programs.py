@@ -63,8 +63,10 @@ def released_program(commit: str) -> Program:
     CHECKOUTS.mkdir(parents=True, exist_ok=True)
     with (CHECKOUTS / f"{commit}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (code / "complete").exists():
+        complete = code / "complete"
+        if not complete.exists() or complete.read_text() != repr(SOURCES):
             check_out(commit, code)
+            complete.write_text(repr(SOURCES))
     try:
         python = python_of(code)
     except NoPythonError as error:
@@ -92,4 +94,3 @@ def check_out(commit: str, folder: Path) -> None:
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir()
     subprocess.run(["tar", "-x"], cwd=folder, input=packed.stdout, check=True)
-    (folder / "complete").touch()
