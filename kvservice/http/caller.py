@@ -173,7 +173,8 @@ class Caller(HttpToolsProtocol):
                 # The old parser would ignore all input after a request with `Connection: close`.
                 self.parser = httptools.HttpRequestParser(self)
             except httptools.HttpParserError as error:
-                self._refuse(f"invalid HTTP request: {error}")
+                # If one of uvicorn's callbacks refuses the request, only the context says why.
+                self._refuse(f"invalid HTTP request: {error.__context__ or error}")
             if self._is_head_too_long():
                 self._refuse(TOO_LONG)
         self.flow.unparsed = b"" if self._is_malformed else data[at:]

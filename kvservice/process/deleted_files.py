@@ -91,10 +91,12 @@ class FileWatch:
     async def _check(self) -> None:
         """Call ``on_gone`` if the log is not in the data directory. Otherwise replace a missing snapshot."""
         index = self._snapshots.last_index
+        # This comes first: a snapshot is also missing if the whole directory has gone just after the check of the log.
+        is_missing = index and monotonic() >= self._retry_at_s and await asyncio.to_thread(self._lacks_snapshot, index)
         # A listing can miss a segment that is being renamed.
         if await asyncio.to_thread(lambda: self._is_gone() and self._is_gone()):
             self._on_gone(LogGone(f"{self._directory.wal} was deleted, moved or replaced while the node was running"))
-        elif index and monotonic() >= self._retry_at_s and await asyncio.to_thread(self._lacks_snapshot, index):
+        elif is_missing:
             await self._replace_snapshot(index)
 
     def _lacks_snapshot(self, index: int) -> bool:

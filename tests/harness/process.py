@@ -208,4 +208,5 @@ def readyz(node: NodeProcess) -> tuple[int, str]:
         with urllib.request.urlopen(f"http://{host}:{port}/readyz", timeout=30) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
-        return error.code, error.read().decode()
+        with error:
+            return error.code, error.read().decode()

@@ -411,7 +411,9 @@ def test_huge_or_deeply_nested_script_reply_is_delivered_or_fails_only_its_own_c
 
 
 def test_helper_of_tests_detects_deeply_nested_reply_that_cannot_be_sent_to_follower(monkeypatch) -> None:
-    monkeypatch.setattr(reply_codec, "_FRAMES_MAX", 10_000)
+    # Without its limit, and with one more frame for each level, the encoder exceeds Python's recursion limit.
+    pack = reply_codec._pack
+    monkeypatch.setattr(reply_codec, "_pack", lambda reply, _frames_left: pack(reply, 10_000))
     check_extreme_reply(EXTREME_REPLIES[0], [Follower, Relay])
     monkeypatch.setattr(batch, "encode_for_peer", lambda replies, _peer: reply_codec.encode_replies(replies))
     try:

@@ -94,16 +94,25 @@ async def test_request_that_asks_for_http2_keeps_its_body(plane, framed):
 
 async def test_client_that_waits_for_100_continue_gets_it(plane):
     reader, writer = await asyncio.open_connection(*plane.address[:2])
-    writer.write(b"POST /a HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 2\r\nConnection: close\r\n\r\n")
+    writer.write(
+        b"POST /a HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\nConnection: close\r\n\r\n"
+    )
     assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
     writer.write(b"hi")
     assert b'["/a","hi"' in await reader.read()
     writer.close()
 
 
+async def test_request_without_a_host_is_told_so(plane):
+    reader, writer = await asyncio.open_connection(*plane.address[:2])
+    writer.write(b"GET /a HTTP/1.1\r\n\r\n")
+    assert re.fullmatch(rb"HTTP/1.1 400 .*Invalid Host header\n", await reader.read(), re.DOTALL)
+    writer.close()
+
+
 async def test_head_gets_a_response_without_a_body(plane):
     reader, writer = await asyncio.open_connection(*plane.address[:2])
-    writer.write(b"HEAD /a HTTP/1.1\r\n\r\n")
+    writer.write(b"HEAD /a HTTP/1.1\r\nHost: a\r\n\r\n")
     assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
     writer.close()
 
