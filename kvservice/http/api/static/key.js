@@ -66,7 +66,7 @@ async function read(asked, before) {
   // A part of a document cannot be shown as a tree.
   if (first.type === DOCUMENT && first.truncated) return readPage(asked, { truncate: 0, with_version: true });
   let key = first;
-  for (let emptyPages = 0; key.cursor && key.entries.length < wanted && emptyPages < REQUESTS_MAX; ) {
+  for (let emptyPages = 0; key.cursor && key.entries.length < wanted && emptyPages < REQUESTS_MAX;) {
     const page = await readPage(asked, { cursor: key.cursor, limit: limitAfter(key.entries.length) });
     if (page.type !== key.type) throw new Error("The key has another type now. Reload it.");
     if (!page.entries.length) emptyPages += 1;
