@@ -44,7 +44,7 @@ var readCommands = wordsOf(`
 
 func wordsOf(names string) map[string]bool {
 	found := map[string]bool{}
-	for _, name := range strings.Fields(names) {
+	for name := range strings.FieldsSeq(names) {
 		found[name] = true
 	}
 	return found

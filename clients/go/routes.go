@@ -39,7 +39,7 @@ type routes struct {
 func newRoutes(addresses []string) (*routes, error) {
 	found := &routes{avoided: map[string]time.Time{}}
 	for _, address := range addresses {
-		for _, one := range strings.Split(address, ",") {
+		for one := range strings.SplitSeq(address, ",") {
 			one, err := withPort(strings.TrimSpace(one))
 			if err != nil {
 				return nil, err

@@ -236,11 +236,9 @@ func load(s *settings) result {
 	crew.missing.Store(int64(s.clients))
 	var group sync.WaitGroup
 	for number := range s.clients {
-		group.Add(1)
-		go func() {
-			defer group.Done()
+		group.Go(func() {
 			run(ctx, s, number, crew, out, counts)
-		}()
+		})
 	}
 	group.Wait()
 	total := result{Seconds: time.Since(started).Seconds()}

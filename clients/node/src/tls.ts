@@ -31,7 +31,7 @@ export function transportOf(tls: TlsOptions | boolean = false): Transport {
       credentials: credentials.createFromSecureContext(secureContext, {
         checkServerIdentity: (_sent, certificate) => checkServerIdentity(name, certificate),
       }),
-      // grpc-js always sends a server name, and RFC 6066 forbids an IP address there. Node warns of one.
+      // grpc-js always sends a server name, and RFC 6066 forbids an IP address there. Node refuses one.
       options: { 'grpc.ssl_target_name_override': isIP(name) ? 'ip.invalid' : name },
     };
   };

@@ -10,12 +10,13 @@
 //   pipe KEY VALUE   the counter PREFIX:piped was incremented by one within a pipeline, and the answer was VALUE
 //   failed TEXT      a write failed for good; the program goes on
 
-import { credentials, Metadata } from '@grpc/grpc-js';
+import { Metadata } from '@grpc/grpc-js';
 import { randomUUID } from 'node:crypto';
 import { writeSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Client, KVService } from '../src/index.js';
+import { transportOf } from '../src/tls.js';
 import { options } from './environment.js';
 
 const PIPED = 5;
@@ -45,9 +46,12 @@ function thin(addresses: string): Writer {
 /** The stubs, one of a node; a write goes to the next node until one takes it, with the same request id. */
 function bare(addresses: string): Writer {
   const { user, password, tls, timeout } = options;
-  const transport = tls ? credentials.createSsl(tls.ca, tls.key, tls.cert) : credentials.createInsecure();
-  const named = tls?.servername ? { 'grpc.ssl_target_name_override': tls.servername } : {};
-  const stubs = addresses.split(',').map((address) => new KVService(address, transport, named));
+  // With plain `createSsl`, grpc-js would send an IP address as the server name, which Node refuses.
+  const transport = transportOf(tls);
+  const stubs = addresses.split(',').map((address) => {
+    const channel = transport(address);
+    return new KVService(address, channel.credentials, channel.options);
+  });
   const metadata = new Metadata();
   if (user) metadata.set('authorization', `Basic ${Buffer.from(`${user}:${password}`).toString('base64')}`);
   else if (password) metadata.set('authorization', `Bearer ${password}`);

@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Iterator
 from datetime import timedelta
-from typing import Any, Literal, get_args, get_origin, get_type_hints
+from typing import Any, Literal, TypeAliasType, get_args, get_origin, get_type_hints
 
 import pytest
 
@@ -37,8 +37,16 @@ def parameters() -> Iterator[tuple[str, str, str, Any]]:
                 yield from ((owner, method, name, hint) for name, hint in get_type_hints(function).items())
 
 
+def parts_of(hint: Any) -> tuple[Any, ...]:
+    return (hint.__value__,) if isinstance(hint, TypeAliasType) else get_args(hint)
+
+
+def types_in(hint: Any) -> tuple[Any, ...]:
+    return sum(map(types_in, parts_of(hint)), (hint,))
+
+
 def choices_of(hint: Any) -> tuple[Any, ...]:
-    return get_args(hint) if get_origin(hint) is Literal else sum(map(choices_of, get_args(hint)), ())
+    return tuple(choice for one in types_in(hint) if get_origin(one) is Literal for choice in get_args(one))
 
 
 def outcome(owner: str, method: str, **given: Any) -> str:
@@ -64,7 +72,7 @@ def outcome(owner: str, method: str, **given: Any) -> str:
     ("owner", "method", "name", "hint"), [one for one in parameters() if one[2] in ("ttl", "wait", "timeout")]
 )
 def test_client_treats_timedelta_like_the_same_number_of_seconds(owner: str, method: str, name: str, hint: Any) -> None:
-    assert timedelta in get_args(hint)
+    assert timedelta in types_in(hint)
     if (method, name) == ("lock", "wait"):
         assert Client(ADDRESS).lock("l", wait=timedelta(minutes=2))._wait == 120
         return
