@@ -43,6 +43,8 @@ RELEASED_EXPIRY_BYTES: Final = 24
 SMALL_LIST_BYTES_MAX: Final = 256
 LIST_DIFFERENCE_BYTES: Final = 48
 """A small list takes so much more in 0.6.0, and a larger one may take so much less."""
+BYTEARRAY_DIFFERENCE_BYTES: Final = 32
+"""On the Python of 0.6.0, the content of a bytearray has no header."""
 
 
 class MemoryMeter:
@@ -109,6 +111,8 @@ def _saved_bytes(db: Database, key: bytes) -> int:
         size += object_cost(len(value)) - cost_of(value)
     elif type(value) is int:
         size += RELEASED_INTEGER_BYTES - cost_of(value)
+    elif type(value) is bytearray:
+        size -= BYTEARRAY_DIFFERENCE_BYTES
     elif type(value) is List:
         size += LIST_DIFFERENCE_BYTES if value.cost <= SMALL_LIST_BYTES_MAX else -LIST_DIFFERENCE_BYTES
     return size if db.stored_expiry(key) is None else size + RELEASED_EXPIRY_BYTES - EXPIRY_BYTES

@@ -49,7 +49,7 @@ class PagedString(msgspec.Struct, gc=False, eq=False):
     @property
     def cost(self) -> int:
         """The bytes of a ``bytearray`` of this length. Shared pages count too, because any write can unshare one."""
-        return 64 + ((self._length + 16) & -16)
+        return 64 + ((self._length + 48) & -16)
 
     def __len__(self) -> int:
         return self._length

@@ -55,7 +55,7 @@ cpdef Py_ssize_t cost_of(value) except? -1:
     if type(value) is int:
         return INTEGER_BYTES
     if type(value) is bytearray:
-        return 64 + ((len(<bytearray>value) + 16) & -16)
+        return 64 + object_cost(len(<bytearray>value))
     cdef Py_ssize_t cost = cost_if_packed(value)
     return cost if cost >= 0 else value.cost
 

@@ -77,6 +77,7 @@ RELEASED_BYTES = {
     "SET key:%012d " + "v" * 64: (64 + 112, 1.8),
     "SET key:%012d " + "v" * 400 + " EX 100": (64 + 448 + 24, 1.1),
     "SET key:%0200d " + "v" * 250: (240 + 288, 1),
+    "SETRANGE key:%012d 99 v": (64 + 64 + 112, 1),
     "HSET key:%012d f0 value0 f1 value1 f2 value2 f3 value3 f4 value4": (64 + 96, 1.3),
     "RPUSH key:%012d item0 item1 item2 item3 item4": (64 + 112, 1.8),
     "RPUSH key:%012d " + " ".join(f"item{number}" for number in range(120)): (64 + 992, 1),
