@@ -6,10 +6,10 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"log"
 	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -49,8 +49,10 @@ func get(name string) *state.GetResponse {
 	return answered(func() (*state.GetResponse, error) { return store.Get(ctx, &state.GetRequest{Key: keyOf(name)}) })
 }
 
-// Dapr calls every failed write with an ETag a mismatch. Only a real one has the error of its script.
-func isMismatch(err error) bool { return err != nil && strings.Contains(err.Error(), "user_script") }
+func isMismatch(err error) bool {
+	refusal, ok := errors.AsType[*state.ETagError](err)
+	return ok && refusal.Kind() == state.ETagMismatch
+}
 
 func checkState() {
 	check(store.Set(ctx, &state.SetRequest{Key: keyOf("cart"), Value: 1, Options: strong}))
