@@ -18,9 +18,9 @@ from tests.kvservice.fake_node import FakeNode
 @pytest.mark.parametrize(
     ("system_bytes", "settings", "queued_log_buffer_mb"),
     [
-        (GB, {"maxmemory": 512 * MB}, (12, 100, 69)),
-        (64 * GB, {"maxmemory": 512 * MB, "process_memory_max": GB}, (12, 100, 69)),
-        (64 * GB, {"maxmemory": 512 * MB}, (12, 100, 10_821)),
+        (GB, {"maxmemory": 512 * MB}, (12, 96, 69)),
+        (64 * GB, {"maxmemory": 512 * MB, "process_memory_max": GB}, (12, 96, 69)),
+        (64 * GB, {"maxmemory": 512 * MB}, (12, 96, 10_821)),
         (64 * GB, {}, (64, 256, 5445)),
         (GB, {"maxmemory": 2 * GB, "value_bytes_max": 64 * MB}, (4, 32, 65)),
     ],
