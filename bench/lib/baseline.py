@@ -70,7 +70,8 @@ def python_of(checkout: Path) -> str:
 
 
 def _oldest_python(checkout: Path) -> str:
-    return tomllib.loads((checkout / "pyproject.toml").read_text())["project"]["requires-python"].removeprefix(">=")
+    supported = tomllib.loads((checkout / "pyproject.toml").read_text())["project"]["requires-python"]
+    return supported.removeprefix(">=").partition(",")[0]
 
 
 @contextmanager

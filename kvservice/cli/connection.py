@@ -25,7 +25,7 @@ from click.exceptions import Exit
 from kvservice.cli.complaint import complain
 from kvservice.cli.exit_codes import EXIT_FAILURE, EXIT_USAGE
 from kvservice.cli.options import PATH, Decorator, option
-from kvservice.grpc.grpc_poller import keep_quiet
+from kvservice.grpc.core_variables import keep_quiet
 from kvservice.settings.durations import format_duration
 from kvservice.settings.values import parse_reachable_address
 from kvservice.settings.written_text import bare, read_secret

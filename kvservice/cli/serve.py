@@ -21,7 +21,7 @@ from kvservice.cli.complaint import complain
 from kvservice.cli.exit_codes import EXIT_USAGE
 from kvservice.cli.help_text import examples
 from kvservice.cli.options import option
-from kvservice.grpc.grpc_poller import keep_quiet, prefer_poller
+from kvservice.grpc.core_variables import keep_quiet
 
 app = Group()
 config_app = Group(
@@ -88,7 +88,6 @@ def serve(**given: Any) -> None:
         check_certificates(loaded)
     except ConfigError as error:
         raise Exit(report_problems(error.problems)) from None
-    prefer_poller(os.environ)
     keep_quiet(os.environ)
     from kvservice.observability.log_stream import unblock_standard_error
 

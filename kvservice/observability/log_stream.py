@@ -4,7 +4,7 @@ Guarantees: a write returns at once, even if the reader is slow or gone, or the 
 out in order. Lines that do not fit the queue, or whose write fails, are dropped and counted, and the count is logged
 once output flows again. The audit trail has room of its own in the queue, and its own count.
 The process exits even if the rest cannot be written.
-Leaves to the caller: native code that writes to the descriptor directly (grpc/grpc_poller keeps gRPC's core quiet).
+Leaves to the caller: native code that writes to the descriptor directly (grpc/core_variables keeps gRPC's core quiet).
 """
 
 from __future__ import annotations

@@ -147,9 +147,9 @@ def _import_as_a_node_does() -> None:
     gc.disable()
     sys.modules["rich"] = None
     os.environ["OPENBLAS_NUM_THREADS"] = "1"
-    from kvservice.grpc import grpc_poller
+    from kvservice.grpc import core_variables
 
-    for prepare in (grpc_poller.prefer_system_names, grpc_poller.prefer_poller, grpc_poller.keep_quiet):
+    for prepare in (core_variables.prefer_system_names, core_variables.keep_quiet):
         prepare(os.environ)
     import kvservice.__main__
     import kvservice.cli.program

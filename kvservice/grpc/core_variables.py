@@ -1,9 +1,6 @@
-"""Configures gRPC's C core through environment variables: poller, logging and DNS resolver.
+"""Configures gRPC's C core through environment variables: logging and DNS resolver.
 
 A node uses that core, through grpc.aio, where the compiled transports are not built.
-
-Poller: the default event engine reads on its own threads, which wake the completion queue's thread, which wakes the
-event loop. The completion queue's own poller needs one wakeup, which shortens every round trip.
 
 Logging: the core writes one or more non-JSON lines for each failed handshake. Redan logs ``peer_unreachable`` instead,
 once per reason.
@@ -11,10 +8,9 @@ once per reason.
 Resolver: the system resolver consults /etc/hosts first. gRPC's own waits for a DNS server even for names listed there,
 so nodes would not find each other during a DNS outage.
 
-Guarantees: variables that are already set are kept. If gRPC drops the poller option, it prints ``Unknown experiment``,
-which tests/kvservice/grpc/test_grpc_poller.py detects.
+Guarantees: variables that are already set are kept.
 Leaves to the caller: calling these functions before gRPC is imported.
-Reference: grpc/doc/environment_variables.md; grpc/src/core/lib/experiments/experiments.yaml.
+Reference: grpc/doc/environment_variables.md.
 """
 
 from __future__ import annotations
@@ -22,12 +18,8 @@ from __future__ import annotations
 from collections.abc import MutableMapping
 from typing import Final
 
-VARIABLE: Final = "GRPC_EXPERIMENTS"
-WITHOUT_ENGINE: Final = "-event_engine_client,-event_engine_listener"
 VERBOSITY_VARIABLE: Final = "GRPC_VERBOSITY"
 SILENT: Final = "NONE"
-
-
 RESOLVER_VARIABLE: Final = "GRPC_DNS_RESOLVER"
 OF_THE_SYSTEM: Final = "native"
 
@@ -35,11 +27,6 @@ OF_THE_SYSTEM: Final = "native"
 def prefer_system_names(environ: MutableMapping[str, str]) -> None:
     """Make gRPC use the system's DNS resolver."""
     environ.setdefault(RESOLVER_VARIABLE, OF_THE_SYSTEM)
-
-
-def prefer_poller(environ: MutableMapping[str, str]) -> None:
-    """Disable gRPC's event engine in this process."""
-    environ.setdefault(VARIABLE, WITHOUT_ENGINE)
 
 
 def keep_quiet(environ: MutableMapping[str, str]) -> None:
