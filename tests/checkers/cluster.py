@@ -242,7 +242,8 @@ class Cluster:
         if node.is_on_grpc_aio:
             environment |= ON_GRPC_AIO
         if node.is_released:
-            code, variables, _level = released_program(LATEST)
+            code, python, variables, _level = released_program(LATEST)
+            command[0] = python
             environment |= {**variables, "PYTHONPATH": f"{code}{os.pathsep}{variables['PYTHONPATH']}"}
         with node.log_path.open("ab") as log:
             node.process = subprocess.Popen(
