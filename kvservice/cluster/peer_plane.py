@@ -26,9 +26,11 @@ from kvservice.cluster.founding import Claim
 from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Addresses, Members
 from kvservice.errors import RedanError, RequestError
+from kvservice.node.audit import AuditTrail
 from kvservice.node.memory_budget import MemoryBudget
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import PeerTraffic
+from kvservice.protocol.auditing import State
 from kvservice.security.certificates import peer_tls
 from kvservice.security.protected_mode import is_loopback
 from kvservice.settings.config import Config
@@ -114,6 +116,7 @@ class PeerPlane:
         """Whether the port serves other machines with neither a cluster secret nor TLS."""
         self.is_on_loopback = False
         """Whether only this machine can reach the port."""
+        self.audit: AuditTrail
         self.on_claimed: Callable[[Claim], None] = unconnected()
         self.first = Configuration(())
         """The initial configuration from the settings, which is sent to the other founders."""
@@ -321,7 +324,7 @@ class PeerPlane:
             # One of them may set a password (cluster/peer_access).
             raise RpcRefused(grpc.StatusCode.UNAVAILABLE, f"{self.identity.name} has not applied its log yet")
         try:
-            await self._administration.add(name, address)
+            await self._add(name, address)
         except NotTheLeader:
             return self._not_the_leader()
         except RedanError as error:
@@ -335,6 +338,22 @@ class PeerPlane:
             leader_address=members.own.peer,
             configuration=membership.encode(members.configuration),
         )
+
+    async def _add(self, name: str, address: str) -> None:
+        """Add a node that joins, with the audit event of AddMember. Raise RedanError."""
+        shown = f"name={name} peer_address={address}".encode().split()
+        change = self.audit.begin_own("AddMember", shown, State.NONE, address)
+        before = self._members.configuration_index
+        try:
+            await self._administration.add(name, address)
+        except BaseException as error:
+            change.end(error)
+            raise
+        if self._members.configuration_index == before:
+            change.drop()  # a member has asked again
+        else:
+            change.event.index = self._members.configuration_index
+            change.end(None)
 
     def _not_the_leader(self) -> raft_pb2.JoinResponse:
         leader = (self._node.leader_id if self._node is not None else None) or ""

@@ -170,9 +170,9 @@ class AuditTrail:
         """Follow an administrative call."""
         return self._begin(self._event_by(session, name, shown), through, None)
 
-    def begin_own(self, name: str, shown: Words, through: State) -> Change:
-        """Follow a change that has no client, because it comes from a file or from the node's settings."""
-        event = AuditEvent(command=name, arguments=line_of(shown), user=None, address=OWN, shard=self._config.shard)
+    def begin_own(self, name: str, shown: Words, through: State, address: str = OWN) -> Change:
+        """Follow a change that has no client: it comes from a file, the node's settings, or a peer at ``address``."""
+        event = AuditEvent(command=name, arguments=line_of(shown), user=None, address=address, shard=self._config.shard)
         return self._begin(event, through, None)
 
     def _begin(self, event: AuditEvent, through: State, words: Words | None) -> Change:

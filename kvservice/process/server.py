@@ -249,6 +249,7 @@ class Server:
         claims.count_voters = lambda: len(members.configuration.voters)
         claims.stop_serving = self._stop_as_claimed
         peers.on_claimed = claims.received
+        peers.audit = node.audit
         node.find_redis_files = self._find_redis_files
         node.fixed_lastsave_s = max(existing_files(self._redis_files).values(), default=0)
         view = GroupView(replica.machine, replica.status, replica.divergence, members, peers.liveness)

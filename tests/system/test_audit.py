@@ -6,7 +6,7 @@ import json
 import os
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from hashlib import sha256
 from importlib import import_module
 from itertools import count
@@ -19,6 +19,7 @@ import pytest
 import redis
 
 from kvservice.commands.base.declare import REFUSED
+from kvservice.dispatch.scripts.audit_notes import DISTINCT_MAX
 from kvservice.grpc.audited_methods import AUDITED_METHODS
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability import logs
@@ -33,6 +34,7 @@ from tests.harness.process import ROOT, NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.waiting import until
 from tests.kvservice.migration.servers import Node
+from tests.system.test_slow_followers import overload
 
 PASSWORD = "pw-4711"
 LOGIN = (("authorization", "Basic aW50ZXJuOnB3LTQ3MTE="),)
@@ -295,6 +297,38 @@ def test_client_that_leaves_before_the_reply_leaves_an_event(cluster: ClusterPro
     assert [line["count"] for line in all_events_of(node)[before:]] == [3]
 
 
+@pytest.mark.slow
+def test_follower_that_lags_names_the_sender_and_not_the_next_user_of_the_connection(cluster: ClusterProcesses) -> None:
+    leader, node = cluster.leader(), cluster.followers()[0]
+    client, rounds = intern_at(node), count(1)
+
+    def changes_user_before_the_event() -> bool:
+        client.execute_command("HELLO", "3", "AUTH", "intern", PASSWORD, "SETNAME", "job")
+        client.execute_command("SWAPDB", "1", "2")
+        client.execute_command("HELLO", "3", "AUTH", "default", "", "SETNAME", "next")
+        return len(events_of(node)) < before + next(rounds)
+
+    with recorded(node) as found, ExitStack() as stack:
+        before = len(events_of(node))
+        overload(stack, leader, [node])
+        until(changes_user_before_the_event, "a reply that overtakes its entry")
+    assert {(line["user"], line["client_name"]) for line in found} == {("intern", "job")}
+
+
+def test_calls_in_one_entry_of_scripts_share_an_event_only_if_alike_or_many(cluster: ClusterProcesses) -> None:
+    node = cluster.followers()[0]
+    client = intern_at(node)
+    with recorded(node) as found:
+        pipeline = client.pipeline(transaction=False)
+        for name in "abc":
+            pipeline.execute_command("FUNCTION", "LOAD", LIBRARY.replace("lib", name).replace("wipe", name))
+        pipeline.execute()
+        client.execute_command("EVAL", "for a = 0, 15 do for b = 0, 15 do redis.call('SWAPDB', a, b) end end", 0)
+    client.execute_command("FUNCTION", "FLUSH")
+    assert [line["arguments"] for line in found[:5]] == ["a", "b", "c", "0 0", "0 1"]
+    assert (len(found[3:]), sum(line.get("count", 1) for line in found[3:])) == (DISTINCT_MAX + 1, 256)
+
+
 def test_change_of_members_has_the_index_of_its_configuration(cluster: ClusterProcesses) -> None:
     leader = cluster.leader()
     stub = cluster_pb2_grpc.ClusterServiceStub(grpc.insecure_channel(leader.grpc_endpoint))
@@ -303,6 +337,40 @@ def test_change_of_members_has_the_index_of_its_configuration(cluster: ClusterPr
         stub.RemoveMember(cluster_pb2.RemoveMemberRequest(name="n9"))
     assert [line["command"] for line in found] == ["AddMember", "RemoveMember"]
     assert 0 < found[0]["index"] < found[1]["index"]
+
+
+@pytest.mark.slow
+def test_join_and_administrative_calls_leave_events(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 1, "--fsync", "os") as cluster:
+        first, second = cluster["n1"], cluster.joining("n2", "--promote-learners", "no")
+        with recorded(first) as found:
+            second.start()
+            cluster.ctl("promote", "n2")
+            cluster.ctl("repair", "--trust", "n1")
+            cluster.ctl("set-time-back")
+            # The time was right, so the call waits in vain for an entry.
+            until(lambda: events_of(first)[-1]["command"] == "SetTimeBack", "the event")
+            cluster.ctl("transfer", "n2")
+        assert [(line["command"], line["user"], line["index"] is not None) for line in found] == [
+            ("AddMember", None, True), ("PromoteMember", "default", True), ("RepairMembers", "default", False),
+            ("SetTimeBack", "default", False), ("TransferLeadership", "default", False),
+        ]  # fmt: skip
+        assert (found[0]["address"], found[0]["arguments"].split()[0]) == (second.peer_address, "name=n2")
+        assert {it["index"] for it in found[:2]} <= {it["index"] for it in first.wait_for_events("members_changed")}
+        assert all_events_of(second) == []
+
+
+def test_changed_setting_and_reset_admin_leave_local_events(tmp_path: Path) -> None:
+    (tmp_path / "password").write_text(PASSWORD)
+    with NodeProcess(tmp_path, "--fsync", "os") as node:
+        assert node.stop() == 0
+        node.add_options("--maxmemory-policy", "allkeys-lru")
+        node.start()
+        reset = ("reset-admin", str(node.data_dir), "--user", "boss", "--password-file", str(tmp_path / "password"))
+        assert NodeProcess.redan(*reset)[0] == 0
+        assert [(it["command"], it["arguments"], it["address"], bool(it["index"])) for it in all_events_of(node)] == [
+            ("ApplySettings", "maxmemory-policy allkeys-lru", "local", True), ("ChangeUser", "boss", "local", True),
+        ]  # fmt: skip
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])

@@ -40,6 +40,11 @@ def keys_of(node: NodeProcess) -> list[bytes]:
         return client.keys()
 
 
+def audited(node: NodeProcess, command: str) -> list[dict[str, object]]:
+    """Wait for a node's audit events of a command."""
+    return until(lambda: [it for it in node.events() if it["event"] == "audit" and it["command"] == command], command)
+
+
 def back_up(target: Path, node: NodeProcess, *options: object, code: int = 0) -> str:
     ended, said = NodeProcess.redan("backup", str(target), "--endpoint", endpoint_of(node), *map(str, options))
     assert ended == code, said
@@ -216,6 +221,8 @@ def test_recovered_shard_serves_only_after_operator_accepts_it_back_into_cluster
     other.launch()
     until(lambda: "shard adopt" in str(answer_of(other, key)), "the refusal")
     ctl(home, "adopt", endpoint_of(other), "--yes")
+    for node in (home, other):
+        assert [bool(line["index"]) for line in audited(node, "AdoptPlan")] == [True]
     remove_shard_1(home)
     assert sorted(keys_of(home)) == sorted(KEYS)
 
@@ -255,6 +262,7 @@ def test_shard_restarted_alone_serves_only_after_reaching_another_shard_or_opera
         until(lambda: "redan ctl shard serve" in str(answer_of(other, key)), "the refusal")
         if way == "operator":
             ctl(other, "serve")
+            assert [line["shard"] for line in audited(other, "ServeShard")] == [1]
         else:
             home.start()
         until(lambda: answer_of(other, key) == KEYS[key.encode()], "the shard to serve")

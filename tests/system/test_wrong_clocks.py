@@ -90,6 +90,8 @@ def test_first_command_after_a_correction_is_refused_on_every_route_until_the_ti
         node.kill()
         assert "set-time-back" in refusal_of(lambda: node.start().client().set("k", "new", exat=soon))
         assert [round(cluster.ctl("set-time-back")["shards"][0]["by_ms"] / 1000 / DAY_S) for _ in range(2)] == [365, 0]
+        event, [done] = node.wait_for_events("audit")[0], node.wait_for_events("time_set_back")
+        assert (event["command"], event["index"]) == ("SetTimeBack", done["index"])
         assert node.client().eval(script, 0, soon)
         assert (node.client().expiretime("k"), days_ahead(node)) == (soon, 0)
 

@@ -11,12 +11,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from functools import partial
-from typing import Final
+from typing import Final, cast
+
+from msgspec.structs import replace
 
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.forwarding.pending_call import PendingCall
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.node.audit import AuditTrail
+from kvservice.protocol.session import Session
 
 KEPT_SECONDS: Final = 10.0
 """How often a kept call is checked. It is dropped once it is answered and this node has caught up."""
@@ -24,6 +27,18 @@ BEHIND_ENTRIES: Final = 100
 """Under load, a follower that has caught up always has a few entries to apply."""
 KEPT_MAX: Final = 10_000
 """Beyond this, the oldest call counts as lost. Only a follower that applies nothing collects so many."""
+
+
+class _Sender(Session):
+    """A client as it was when it sent a call. Once it has the reply, it may log in as another user."""
+
+    sends_audited = True
+
+    def __init__(self, session: Session) -> None:
+        author = session.author_of(None)
+        super().__init__(author.id, author.address, author.local_address, author.created_s)
+        self.user, self.name, self.relayed_over = author.user, author.name, author.relayed_over
+        self.session = session
 
 
 class AuditedCalls:
@@ -51,7 +66,8 @@ class AuditedCalls:
             return
         if len(self.by_id) >= KEPT_MAX:
             self._lose(next(iter(self.by_id)))
-        self.by_id[call_id] = copy(waiting)
+        kept = self.by_id[call_id] = copy(waiting)
+        kept.call = replace(call, session=_Sender(call.session))
         self._after_index[call_id] = self._status.node.applied_index
         self._call_later(KEPT_SECONDS, partial(self._check, call_id))
 
@@ -62,7 +78,7 @@ class AuditedCalls:
     def answered_as_unknown(self, call: Call) -> None:
         """Write the events of a call that has got an error with an unknown outcome."""
         for call_id, kept in [*self.by_id.items()] if call.session.sends_audited else ():
-            if kept.call.session is call.session and kept.since_ns == call.arrived_ns:
+            if cast("_Sender", kept.call.session).session is call.session and kept.since_ns == call.arrived_ns:
                 self._lose(call_id)
 
     def lose_all(self) -> None:

@@ -3,11 +3,13 @@
 Only the leader knows which script has called what. With the events in the entry, the client's node writes them even if
 the leader fails right after the commit, and never if the entry is lost.
 
-Guarantees: a command that was undone leaves no event. A client's calls of one command in one database share an event,
-so a loop cannot make the header long.
+Guarantees: a command that was undone leaves no event. A client's equal calls share an event. Beyond DISTINCT_MAX
+events, so do all its calls of one command in one database, so a loop cannot make the header long.
 """
 
 from __future__ import annotations
+
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -18,6 +20,9 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import REMOTE
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.scripts import script_digest
+
+DISTINCT_MAX: Final = 32
+"""Enough for a deployment that loads its libraries in one pipeline, and at most about 30 KiB of the header."""
 
 
 class AuditNotes:
@@ -59,7 +64,8 @@ class AuditNotes:
         for write in writes:
             if (event := self._by_write.get(id(write), (write, None))[1]) is None:
                 continue
-            key = event.origin, event.address, event.user, event.command, event.db
+            call = (event.arguments, event.script) if len(events) < DISTINCT_MAX else None
+            key = event.origin, event.address, event.user, event.command, event.db, call
             if key in events:
                 events[key].count += 1
             else:
