@@ -246,7 +246,7 @@ class Importer:
 
     def release(self) -> None:
         """Only end an import that was killed, on all shards: remove its record, or restore its held expiry times."""
-        cluster = self._cluster(frees_memory=True)
+        cluster = self._cluster(may_be_full=True)
         with ExitStack() as stack:
             targets = self._hold(cluster.layout, stack)
             _end_records(targets)
@@ -270,11 +270,11 @@ class Importer:
     def _state_need(self, job: _Job, states: Sequence[pb.GetImportResponse]) -> None:
         keeps_keys = not (job.flushes or job.progress.position)
         if warning := memory_estimate.warning_of(job.needed_bytes, states, keeps_keys=keeps_keys):
-            self.display.say(warning)
+            self.display.say(f"{warning}, unless enough of the keys exist already" if job.restores else warning)
         elif job.restores or self.selection is not None or self.is_dry_run:
             self.display.say(f"the keys need about {memory_estimate.in_mib(job.needed_bytes)} of the cluster's memory")
 
-    def _cluster(self, *, frees_memory: bool) -> _Cluster:
+    def _cluster(self, *, may_be_full: bool) -> _Cluster:
         state = record.state_of(self.target)
         is_running = state.HasField("running")
         # An empty batch reveals a missing permission or a full cluster before anything changes.
@@ -282,13 +282,13 @@ class Importer:
             try:
                 self.target.call("ImportKeys", pb.ImportKeysRequest())
             except RedanError as error:
-                if not (frees_memory and error.reason == "OUT_OF_MEMORY"):
+                if not (may_be_full and error.reason == "OUT_OF_MEMORY"):
                     raise
         return _Cluster(self.read_layout() if state.has_shards else None, state.running if is_running else None)
 
     def _check_cluster(self, *, replays: bool, follows: bool = False) -> _Cluster:
         """Return the state of the cluster, unless it cannot take the import."""
-        cluster = self._cluster(frees_memory=self.flushes)
+        cluster = self._cluster(may_be_full=self.flushes or self.is_dry_run)
         if follows and cluster.layout is not None and cluster.layout.has_several:
             raise MigrationError(NO_FOLLOWING)
         if self.flushes:

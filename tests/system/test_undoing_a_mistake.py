@@ -11,7 +11,7 @@ import pytest
 
 from kvservice.migration.target import Target
 from tests.harness.backups import back_up, endpoint_of, redan, redan_running, until_said
-from tests.harness.cluster_processes import ClusterProcesses, Writer, missing
+from tests.harness.cluster_processes import SECRET, ClusterProcesses, Writer, missing
 from tests.harness.process import TIMEOUT_S
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.waiting import until
@@ -101,3 +101,16 @@ def test_each_key_returns_to_its_shard_from_any_moment_of_a_move(tmp_path: Path)
                 assert sorted(key for each in cluster.nodes() for key in keys_of(each)) == sorted([*KEYS, b"key:large"])
             code, _listed, said = node.redan("import", directories[1], "--dry-run")
             assert (code, "the source has only" in said) == (4, True), said
+
+
+@pytest.mark.nightly
+def test_user_with_the_documented_permissions_restores_into_shards(tmp_path: Path) -> None:
+    target, password = tmp_path / "target", tmp_path / "password"
+    password.write_text("secret")
+    with ShardProcesses(tmp_path / "old", 2, 1, SECRET) as cluster, closing(Node(cluster.nodes()[1])) as node:
+        store(cluster.nodes()[0], KEYS)
+        back_up(target, cluster.nodes()[0])
+        node("FLUSHALL")
+        node("ACL SETUSER u on >secret ~* +restore +dbsize +select +info")
+        ended = node.redan("import", target, "--user", "u", "--password-file", password)
+        assert (ended.code, node("DBSIZE")) == (0, len(KEYS)), ended.said

@@ -122,6 +122,23 @@ def test_existing_keys_are_overwritten_only_with_replace_as_the_dry_run_lists(no
     }
 
 
+def test_dry_run_says_what_a_full_cluster_lacks(node: Node, old: Any) -> None:
+    run(node, "SET kept 1; CONFIG SET maxmemory 1")
+    command = ("import", old[0], "--match", "cart:string")
+    code, listed, said = node.redan(*command, "--dry-run")
+    assert (code, listed, "the data needs about" in said) == (0, 'db0 "cart:string": would be added\n', True), said
+    assert (node.redan(*command).code, node("KEYS *")) == (1, ["kept"])
+
+
+def test_keys_that_exist_need_no_room_as_the_warning_says(node: Node, old: Any) -> None:
+    assert node.redan("import", old[0], "--match", "cart:*").code == 0
+    node("DEL cart:string")
+    used_bytes = int(node("INFO memory").split("used_memory:")[1].split()[0])
+    node("CONFIG SET maxmemory", used_bytes + 2_000_000)
+    code, _listed, said = node.redan("import", old[0], "--match", "cart:*")
+    assert (code, "unless enough of the keys exist" in said, node("GET cart:string")) == (0, True, "1"), said
+
+
 def test_directory_of_a_running_node_is_imported(node: Node, old: Any) -> None:
     code, listed, said = node.redan("import", old[1], "--db", 3, "--db", 19)
     assert (code, listed.startswith('db19 "far": ')) == (4, True), said
