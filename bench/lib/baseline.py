@@ -44,7 +44,7 @@ def built_commit(revision: str) -> Path:
 def _checked(checkout: Path) -> Path:
     for folder in (ROOT, checkout):
         for check in ("require", "load"):
-            subprocess.run([python_of(folder), "compiled_modules.py", check], cwd=folder, check=True)
+            subprocess.run([*running_from(folder), python_of(folder), "compiled_modules.py", check], check=True)
     return checkout
 
 
