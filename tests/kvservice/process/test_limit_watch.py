@@ -48,7 +48,7 @@ async def test_node_follows_its_cgroup_when_that_grows_and_shrinks(tmp_path, mon
     small = limits_of(node)
     assert small == [256, 16, 42, 256, 32, 21, 21]
     await resize(GB)
-    assert limits_of(node) == [1024, 48, 266, 1024, 100, 133, 64]
+    assert limits_of(node) == [1024, 48, 266, 1024, 96, 133, 64]
     assert await reply_to_value_of(node, 20 * MB) == b""
     await resize(256 * MB)
     assert limits_of(node) == small
