@@ -25,13 +25,14 @@ from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.errors import OutcomeUnknownError, RedanError, RequestError
 from kvservice.node.components import MachinePort
 from kvservice.observability.logs import log_audit
-from kvservice.protocol.auditing import AuditEvent, State, Words, decode_events, line_of, text_of
+from kvservice.protocol.auditing import MANY_KEYS, AuditEvent, State, Words, decode_events, line_of, text_of
 from kvservice.protocol.origins import AUDIT, BEGINNING, places_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.scopes import without_scope
 from kvservice.protocol.session import REMOTE, Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
+from kvservice.state_machine.bulk_deletions import bulk_deletions
 from kvservice.state_machine.shard_plan import HOME
 from replication.wiring import unconnected
 
@@ -130,6 +131,9 @@ class AuditTrail:
                 yield spec, args
             return
         commands = [args[COMMAND_AT:]] if spec.inside is None else spec.inside(args)
+        if sum(map(len, commands)) > MANY_KEYS:
+            for deletion in bulk_deletions(commands, 0):
+                yield self._table.spec_for(deletion.as_one), deletion.as_one
         for command in commands if self._table.may_have(commands, lambda each: each.audit) else ():
             try:
                 inner = self._table.spec_for(command)

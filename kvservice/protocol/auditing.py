@@ -17,7 +17,9 @@ from kvservice.settings.printable import escaped, quoted
 Words = Sequence[bytes]
 
 MANY_KEYS: Final = 1_000
-"""A DEL of so many keys deletes in bulk. ``xargs`` sends several thousands at a time, and applications far fewer."""
+"""A command, script or transaction that deletes so many keys does so in bulk.
+
+``xargs`` sends several thousands at a time, and applications far fewer."""
 WORDS_MAX: Final = 24
 WORD_BYTES_MAX: Final = 100
 TEXT_CHARACTERS_MAX: Final = 600
@@ -32,8 +34,6 @@ class State(Flag):
     SETTINGS = auto()
     SHARDS = auto()
     TIME = auto()
-    LIBRARIES = auto()
-    """Its step only makes a node look for the event of FUNCTION LOAD in the header of the entry."""
 
 
 def no_words(_args: Words) -> Words:

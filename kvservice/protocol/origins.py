@@ -23,7 +23,9 @@ Places = dict[bytes, list[int | bytes | None]]
 ANSWER_BYTES_MAX: Final = 1024
 """Longer replies of scripts are not kept in the log."""
 AUDIT: Final = b"audit"
-"""Stands in place of an origin, with the audit events of the entry's scripts as the replies of one call."""
+"""Stands in place of the first origin, with the audit events of the entry's scripts as the replies of one call."""
+AUDIT_END_MAX: Final = 48
+"""An entry has such events only if AUDIT is within so many bytes of its beginning."""
 BEGINNING: Final = b"*2\r\n$10\r\nREDAN.SENT\r\n$"
 _LENGTH_AT: Final = len(BEGINNING)
 _LINE_END: Final = b"\r\n"

@@ -26,12 +26,13 @@ cdef class Draft:
     cdef readonly Context context
     cdef readonly Journal journal
     cdef readonly list misses, writes
+    cdef readonly object selected
     cdef readonly Py_ssize_t size_bytes
     cdef uint64_t _answers
     cdef bint _follows_watches, _is_exact, _is_read_only
     cdef dict _fixed_keys
     cdef list _deferred, _keyless, _missed
-    cdef object _committed_time, _digest, _indexes, _machine, _selected, _stamp_ms, _tables, _watcher
+    cdef object _committed_time, _digest, _indexes, _machine, _stamp_ms, _tables, _watcher
 
     cdef _reset(self)
     cdef _enter(self)

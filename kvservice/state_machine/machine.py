@@ -20,6 +20,7 @@ from kvservice.keyspace.database import Clock, Database, TimestampNeeded, TooFew
 from kvservice.keyspace.listeners import NO_CHANGES, KeyWatches, Savers, SlotSaver, Watchers
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.keyspace.pausing import each, paced, pause, pieces
+from kvservice.protocol.auditing import MANY_KEYS
 from kvservice.protocol.long_reply import LongReply, RepliesInside, of_transaction
 from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import groups_of, logged_database
@@ -27,6 +28,7 @@ from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.reply_size import SHARED_BYTES_MIN, size_of
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, are_alike, leaf
 from kvservice.state_machine.behaviour_levels import DEFECT_SAYS_PARTLY_APPLIED, MISSING_DATABASE_STOPS_NODE
+from kvservice.state_machine.bulk_deletions import bulk_deletions
 from kvservice.state_machine.call_modes import DRAFT, NESTED, SLICED, TOP_LEVEL, WALK, Meter, Mode, Specs, Timing
 from kvservice.state_machine.context import Context, RandomSource
 from kvservice.state_machine.defects import InternalError, PartlyApplied
@@ -509,11 +511,16 @@ class Machine:
 
         With ``long_reads``, reads may return a ``LongReply``, and are then noted there by position.
         """
+        db = self.context.db.index
         self.ready_keys.depth += 1
         try:
-            return self._run_inside(commands, long_reads)
+            replies = self._run_inside(commands, long_reads)
         finally:
             self.ready_keys.depth -= 1
+        if sum(map(len, commands)) > MANY_KEYS:
+            for deletion in bulk_deletions(commands, db):
+                self.tables.on_audited(deletion.as_one, None, deletion.db, [deletion.first])
+        return replies
 
     def _run_inside(self, commands: list[Args], long_reads: dict[int, CommandSpec] | None) -> list[Reply]:
         first = self.context.db

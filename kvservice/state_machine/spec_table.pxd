@@ -31,6 +31,7 @@ cdef struct Spec:
     Py_ssize_t count_min  # of arguments, including the name
     Py_ssize_t count_max
     bint is_write
+    bint deletes_keys
     bint deny_oom
     bint is_quick  # it runs even after ``SpecTable.until_ns``
     bint needs_leader

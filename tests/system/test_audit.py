@@ -26,6 +26,7 @@ from kvservice.observability import logs
 from kvservice.observability.log_limit import LINES_MAX
 from kvservice.observability.log_stream import LogStream
 from kvservice.protocol.auditing import MANY_KEYS
+from kvservice.state_machine.bulk_deletions import KEYS_DELETED_BY
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from redan.migration.v1 import migration_pb2, migration_pb2_grpc
@@ -210,6 +211,68 @@ def test_each_command_leaves_one_event_on_each_route(cluster: ClusterProcesses, 
         }, route
         indexes = [line["index"] for line in found]
         assert indexes == sorted(set(indexes)), route
+
+
+def small_deletions(name: bytes, key_count: int) -> list[list[Any]]:
+    return [[name.decode().lower(), key, *["value"] * (name == b"DELIFEQ")] for key in MANY[:key_count]]
+
+
+def bulk_routes_at(node: Any) -> dict[str, Callable[[list[list[Any]]], object]]:
+    client, stub = intern_at(node), stub_at(node)
+    loop = "for _, each in ipairs(cjson.decode(ARGV[1])) do redis.call(unpack(each)) end"
+
+    def in_multi(commands: list[list[Any]], *, watch: bool = False) -> None:
+        with client.pipeline() as pipeline:
+            pipeline.response_callbacks = {}
+            if watch:
+                pipeline.watch("w")
+                pipeline.multi()
+            for args in commands:
+                pipeline.execute_command(*args)
+            pipeline.execute()
+
+    def in_txn(commands: list[list[Any]]) -> None:
+        success = [kv_pb2.Command(args=encoded(args)) for args in commands]
+        stub.Txn(kv_pb2.TxnRequest(success=success, request_id=f"id-{next(_marks)}"), metadata=LOGIN)
+
+    return {
+        "multi": in_multi,
+        "watch": lambda commands: in_multi(commands, watch=True),
+        "multi with a script": lambda commands: in_multi([["EVAL", "return 1", "0"], *commands]),
+        "script": lambda commands: client.execute_command("EVAL", loop, "0", json.dumps(commands)),
+        "script in multi": lambda commands: in_multi([["EVAL", loop, "0", json.dumps(commands)]]),
+        "txn": in_txn,
+    }
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_many_small_deletions_of_a_script_or_transaction_leave_one_event(cluster: ClusterProcesses, role: str) -> None:
+    node = cluster.leader() if role == "leader" else cluster.followers()[0]
+    for route, send in bulk_routes_at(node).items():
+        with recorded(node, [each for each in cluster.running() if each is not node]) as found:
+            for name in KEYS_DELETED_BY:
+                send(small_deletions(name, MANY_KEYS - 1))
+                send(small_deletions(name, MANY_KEYS))
+        assert [(line["command"], line["user"], line["db"], line["outcome"]) for line in found] == [
+            ("DEL", "intern", 0, "done")
+        ] * len(KEYS_DELETED_BY), route
+        for line in found:
+            assert line["arguments"].startswith("{k}0 {k}1 "), route
+            assert line["arguments"].endswith(f"({MANY_KEYS} in all)"), route
+            assert line["index"] > 0
+            assert ("script" in line) == route.startswith("script")
+
+
+def test_small_deletions_are_counted_in_their_database_and_not_across_scripts(cluster: ClusterProcesses) -> None:
+    node = cluster.followers()[0]
+    client = intern_at(node)
+    loop = "redis.call('SELECT', ARGV[1]) for key = 1, ARGV[2] do redis.call('DEL', key) end"
+    with recorded(node) as found:
+        pipeline = client.pipeline(transaction=False)
+        for db, key_count in [(3, MANY_KEYS - 1), (3, MANY_KEYS - 1), (3, MANY_KEYS), (0, MANY_KEYS)]:
+            pipeline.execute_command("EVAL", loop, 0, db, key_count)
+        pipeline.execute()
+    assert [(line["db"], line.get("count", 1)) for line in found] == [(3, 1), (0, 1)]
 
 
 @pytest.mark.parametrize("route", ["alone", "watch", "script"])

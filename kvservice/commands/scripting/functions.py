@@ -29,7 +29,7 @@ from kvservice.commands.scripting.scripts import (
 )
 from kvservice.commands.scripting.shebang import library_name
 from kvservice.errors import RequestError
-from kvservice.protocol.auditing import AUDITED, Audit, State, no_words
+from kvservice.protocol.auditing import AUDITED, Audit, no_words
 from kvservice.protocol.glob import matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status
 from kvservice.protocol.table import Args, Handler, Plane
@@ -109,7 +109,7 @@ def _kept(source: bytes, library: Library) -> Args:
     return [KEEP, *record_of(source, library)]
 
 
-@command.internal(KEEP, -6, "write", changes_only_tables=True, audit=Audit(step_of=State.LIBRARIES))
+@command.internal(KEEP, -6, "write", changes_only_tables=True)
 def keep(ctx: Context, args: Args) -> Reply:
     """Add a library to the replicated state."""
     ctx.tables.of(Libraries).keep(args[1:])

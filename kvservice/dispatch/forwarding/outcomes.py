@@ -21,7 +21,7 @@ from kvservice.dispatch.forwarding.pending_call import PendingCall, arrival
 from kvservice.dispatch.watched_execs import checked
 from kvservice.errors import LeadershipLost
 from kvservice.protocol.encoding import decode_commands
-from kvservice.protocol.origins import end_of_origin_header, places_of
+from kvservice.protocol.origins import AUDIT, AUDIT_END_MAX, end_of_origin_header, places_of
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies
 from replication.core.messages import COMMANDS, Entry
@@ -57,6 +57,8 @@ class SentCalls:
             self._term = entry.term
             forwarder.log_begins(entry.term)
         payload = entry.payload
+        if AUDIT in payload[:AUDIT_END_MAX]:
+            forwarder.audited.trail.write_notes(payload, forwarder.origin)
         batches = forwarder.batches
         is_waiting = entry.kind == COMMANDS and (forwarder.waiting or batches.writes or self._audited)
         start = end_of_origin_header(payload) if is_waiting else 0

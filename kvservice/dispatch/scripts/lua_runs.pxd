@@ -21,7 +21,7 @@ cdef class LuaRuns:
 
     @cython.locals(context=Context, known=dict, words=list, has_shards=bint, at=Py_ssize_t, end=Py_ssize_t)
     @cython.locals(written=Py_ssize_t, seed=cython.longlong, its_seed=cython.longlong, watched_ns=cython.longlong)
-    @cython.locals(started_ns=cython.longlong, ended_ns=cython.longlong)
+    @cython.locals(started_ns=cython.longlong, ended_ns=cython.longlong, written_bytes=Py_ssize_t)
     @cython.final
     cdef _run_each(self, call, db, spec, scripts, list replies, outer_slot)
     @cython.final

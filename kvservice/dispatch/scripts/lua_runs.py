@@ -26,12 +26,14 @@ from kvservice.errors import (
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import pause
 from kvservice.keyspace.slots import NO_SLOT
+from kvservice.protocol.auditing import MANY_KEYS
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.scripting.engine import is_stopped
 from kvservice.scripting.task import Task
-from kvservice.state_machine.draft import Draft
+from kvservice.state_machine.bulk_deletions import bulk_deletions
+from kvservice.state_machine.draft import Draft, logged_bytes
 from kvservice.state_machine.slot_check import checked_slot
 
 if not cython.compiled:
@@ -39,6 +41,8 @@ if not cython.compiled:
 
 PREFETCHED: Final = 16
 """For so many scripts at a time, the tables of their first keys are loaded into the processor's cache."""
+BULK_BYTES: Final = logged_bytes([b""] * MANY_KEYS)
+"""Writes that add no more than this to a draft have too few arguments to delete in bulk."""
 RUN: Final = Job.RUN
 """A global is faster to look up than a member of an enum."""
 
@@ -111,7 +115,7 @@ class LuaRuns:
             args = scripts[at]
             if at % PREFETCHED == 0 and at + 1 < len(scripts):
                 _prefetch(database, scripts[at : at + PREFETCHED])
-            written = len(draft.writes)
+            written, written_bytes, selected = len(draft.writes), draft.size_bytes, draft.selected
             if at:
                 if ended_ns >= self.until_ns:
                     pause()
@@ -145,6 +149,8 @@ class LuaRuns:
                     reply = run_lua(task, call_from_lua)
                     if type(reply) is ErrorReply:
                         reply = self._failed(reply, written)
+                    if draft.size_bytes - written_bytes > BULK_BYTES:
+                        self._report_deletions(written, selected)
                 else:
                     reply = self._examine(work)
                 if work.settle is not None:
@@ -190,6 +196,12 @@ class LuaRuns:
         elif self.commands.has_written:
             return ErrorReply(FailedAfterWrites.of(reply.cause))
         return reply
+
+    def _report_deletions(self, written: int, selected: Database) -> None:
+        """Tell the audit trail of deletions in bulk after the first ``written`` writes, which end in ``selected``."""
+        draft = self._draft
+        for deletion in bulk_deletions(draft.writes[written:], selected.index):
+            draft.context.tables.on_audited(deletion.as_one, None, deletion.db, [deletion.first])
 
     def _count(self, call: Call, spec: CommandSpec, args: Args, reply: Reply, started_ns: int) -> None:
         """Add a command that has run to the statistics and the slow log. Hot path."""
