@@ -38,7 +38,7 @@ cdef class Replayer:
         self._owned = self._calls.usable_slots()
         self._calls.until_ns = machine.slice_until_ns
         budget = machine.replies
-        left, budget.left = budget.left, -1
+        left, budget.left = budget.left, NO_CLIENT
         database = machine.databases[db]
         try:
             while at < end:

@@ -37,7 +37,7 @@ from kvservice.state_machine.fast_path import Replayer
 from kvservice.state_machine.large_replies import discard
 from kvservice.state_machine.read_only import check_read_only
 from kvservice.state_machine.ready_keys import ReadyKeys
-from kvservice.state_machine.reply_budget import DROPPED, NOT_RUN, SHORT_TYPES
+from kvservice.state_machine.reply_budget import DROPPED, NO_CLIENT, NOT_RUN, SHORT_TYPES
 from kvservice.state_machine.same_keys import have_same
 from kvservice.state_machine.slot_check import checked_slot
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
@@ -366,9 +366,13 @@ class Machine:
         shards, imports = self.shards, self.imports
         for spec, args in zip(each_spec, commands, strict=False):
             # Once the reply budget is used up, reads are refused. Writes are in the log and must run.
-            if budget.left < 0 and is_top_level and spec.needs_leader and not spec.is_write:
-                replies.append(NOT_RUN)
-                continue
+            if budget.left < 0 and is_top_level and spec.needs_leader:
+                if not spec.is_write:
+                    replies.append(NOT_RUN)
+                    continue
+                if budget.left > NO_CLIENT and spec.inside is None:
+                    replies.append(self._write_beyond_budget(context, spec, args, mode))
+                    continue
             # A caller with a meter pauses before it starts the clock.
             if meter is None and is_top_level and not spec.is_quick and context.applying:
                 pause()
@@ -462,6 +466,15 @@ class Machine:
                 return DROPPED
         self.replies.spend(self.context.db, args, reply)
         return reply
+
+    def _write_beyond_budget(self, context: Any, spec: CommandSpec, args: Args, mode: Mode) -> Reply:
+        """Run a write of a client whose budget is used up; return its reply, or an error if there is no room for it."""
+        budget = self.replies
+        before_bytes = self.memory.key_bytes + sum(map(len, args))
+        with budget.replaced(budget.bytes_max):
+            [reply] = self.call(context, spec, [args], mode)
+            reply_bytes = budget.bytes_max - budget.left
+        return reply if budget.settle(reply_bytes, before_bytes - self.memory.key_bytes) else DROPPED
 
     def discard_long_reply(self, spec: CommandSpec, reply: Reply) -> None:
         """Free the reply of a long write with pauses, because no client will get it."""
@@ -603,8 +616,8 @@ class Machine:
 
     def _replay_in_python(self, payload: bytes, db: int) -> int:
         """Apply what ``Replayer`` has left: all from a very long command on, and most of an entry below level 3."""
-        # No client waits for these replies: with a negative budget, reads are skipped and no large reply is kept.
-        with self.replies.replaced(-1):
+        # No client waits for these replies: with this budget, reads are skipped and no large reply is kept.
+        with self.replies.replaced(NO_CLIENT):
             for commands in paced(groups_of(payload)):
                 if not commands:
                     continue

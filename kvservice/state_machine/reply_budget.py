@@ -3,10 +3,14 @@
 A pipeline or a transaction of a few kilobytes can ask for gigabytes. Once its replies have used up the budget, its
 reads are refused without being run. Its writes still run, because the log has them, and their long replies are dropped.
 
-An entry whose replies nobody waits for, as on a follower or at a restart, is applied with a budget that is used up: its
+Data that only moves from the keys into replies needs no more memory, and would be lost with them. So what those writes
+remove is added to the budget again, and a write keeps a reply that is about as large as what it has removed.
+
+An entry whose replies nobody waits for, as on a follower or at a restart, is applied with the budget NO_CLIENT: its
 reads are not run, and none of its replies is kept.
 
-Guarantees: the keys and the digest do not depend on the budget. The replies exceed it by one reply at most.
+Guarantees: the keys and the digest do not depend on the budget. Apart from removed data, the replies exceed it by one
+reply at most.
 Leaves to the caller: calling ``renew`` before each caller's commands (dispatch/execution/runner).
 """
 
@@ -26,6 +30,10 @@ from kvservice.state_machine.large_replies import measure
 
 DEFAULT_BYTES: Final = 256 * 1024 * 1024
 """The default of ``output_buffer_bytes_max``."""
+NO_CLIENT: Final = -(1 << 62)
+"""Lower than any client's budget can fall."""
+SHORT_BYTES: Final = 256
+"""A write's reply of this size takes about as much memory as its command."""
 SHORT_TYPES: Final = frozenset({int, float, bool, type(None), Status, ErrorReply})
 """Replies of these types take about as much memory as their commands, and are not counted."""
 
@@ -36,11 +44,15 @@ DROPPED: Final = ErrorReply(WriteReplyDropped())
 class ReplyBudget:
     """The budget of the commands that run now."""
 
-    __slots__ = ("_entry_bytes", "_entry_index", "_readers", "bytes_max", "expects_long", "kept_bytes", "left")
+    __slots__ = (
+        "_entry_bytes", "_entry_index", "_readers", "bytes_max", "expects_long", "grown_bytes", "kept_bytes", "left",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.bytes_max = self.left = DEFAULT_BYTES
         """``left`` is negative once the budget is used up."""
+        self.grown_bytes = 0
+        """What writes have added to the keys beyond their arguments while the budget was used up, as SETRANGE can."""
         self.expects_long = False
         """Whether a command has announced that it is long, so that the next reply is handled with pauses."""
         self.kept_bytes = 0
@@ -70,6 +82,7 @@ class ReplyBudget:
     def renew(self) -> None:
         """Reset the budget for the next client's commands."""
         self.left = self.bytes_max
+        self.grown_bytes = 0
 
     @contextmanager
     def replaced(self, size_bytes: int) -> Iterator[None]:
@@ -92,3 +105,18 @@ class ReplyBudget:
                 return
             size = memory_of(reply) if size > self.bytes_max >> 8 else size
         self.left -= size
+
+    def settle(self, reply_bytes: int, removed_bytes: int) -> bool:
+        """Account for a write that began with the budget used up; return whether its reply may be kept.
+
+        ``removed_bytes``: its arguments, plus what the keys took before it, minus what they take now.
+        """
+        self.left += removed_bytes
+        self.grown_bytes -= min(removed_bytes, 0)
+        # A reply has more bytes around each element than a collection. Data that short commands have just made is no
+        # data that was there anyway.
+        is_removed_data = reply_bytes <= removed_bytes * 3 // 2 and self.grown_bytes <= self.bytes_max
+        is_kept = is_removed_data or reply_bytes <= SHORT_BYTES or self.left >= 0
+        if is_kept:
+            self.left -= reply_bytes
+        return is_kept

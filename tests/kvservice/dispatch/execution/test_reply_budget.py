@@ -11,6 +11,7 @@ from kvservice.commands.internal import request_ids
 from kvservice.commands.internal.transactions import composed
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply
+from kvservice.protocol.reply_size import size_of
 from kvservice.state_machine.machine import Machine
 from tests.kvservice.fake_node import FakeNode
 
@@ -73,6 +74,58 @@ def test_pipeline_replies_stay_within_memory_limit(node, before, line):
     assert reasons(node.run(peer, line)) == set(), "the next command has a budget of its own"
     machine, _peak = replayed(node)
     assert machine.is_equal(node.machine)
+
+
+LIST = "RPUSH q{0} {1}"
+SORTED_SET = "ZADD q{0} 1 {1}"
+STRING = "SET q{0} {1}"
+TAKING = {
+    "LPOP q{}": LIST, "RPOP q{} 2": LIST, "LMPOP 1 q{} LEFT": LIST, "BLPOP q{} 0": LIST, "BRPOP q{} 0": LIST,
+    "BLMPOP 0 1 q{} LEFT": LIST, "ZPOPMIN q{}": SORTED_SET, "ZPOPMAX q{}": SORTED_SET, "ZMPOP 1 q{} MIN": SORTED_SET,
+    "BZPOPMIN q{} 0": SORTED_SET, "BZPOPMAX q{} 0": SORTED_SET, "BZMPOP 0 1 q{} MIN": SORTED_SET,
+    "SPOP q{}": "SADD q{0} {1}", "HGETDEL q{} FIELDS 1 f": "HSET q{0} f {1}", "GETDEL q{}": STRING,
+    "GETSET q{} new": STRING, "SET q{} new GET": STRING, "JSON.ARRPOP q{}": 'JSON.SET q{0} $ ["{1}"]',
+}  # fmt: skip
+"""Writes whose reply is the only copy of what they remove, and how to fill a key for each."""
+TAKEN_COUNT = 12
+
+
+def test_every_command_that_answers_what_it_deletes_is_tried():
+    flagged = {
+        spec.name
+        for spec in TABLE.by_name.values()
+        if len(spec.key_access) == 1 and {"access", "delete"} <= set(spec.key_access[0].split())
+    }
+    assert flagged
+    assert flagged <= {line.split()[0].lower() for line in TAKING}
+
+
+@pytest.mark.parametrize("line", TAKING)
+@pytest.mark.parametrize("is_transaction", [False, True])
+@pytest.mark.parametrize("before", [[], ["LRANGE list 0 -1"] * 6], ids=["alone", "after reads"])
+def test_write_keeps_the_reply_with_what_it_has_removed(node, line, is_transaction, before):
+    peer = node.peer()
+    for number in range(TAKEN_COUNT):
+        node.run(peer, TAKING[line].format(number, "v" * MB))
+    lines = [*before, *map(line.format, range(TAKEN_COUNT))]
+    replies = node.run(peer, "MULTI", *lines, "EXEC")[-1] if is_transaction else node.run(peer, *lines)
+    assert [size_of(reply) // MB for reply in replies[len(before) :]] == [1] * TAKEN_COUNT
+    assert replayed(node)[0].is_equal(node.machine)
+
+
+def test_transaction_that_deletes_what_it_has_read_gets_all_of_it(node):
+    peer = node.peer()
+    for number in range(TAKEN_COUNT):
+        node.run(peer, f"HSET q{number} f {'v' * MB}")
+    lines = [line for number in range(TAKEN_COUNT) for line in (f"HGET q{number} f", f"DEL q{number}")]
+    assert node.run(peer, "MULTI", *lines, "EXEC")[-1] == [b"v" * MB, 1] * TAKEN_COUNT
+
+
+def test_data_that_short_commands_make_and_remove_again_stays_within_memory_limit(node):
+    lines = [f"SETRANGE made {MB - 1} x", "GETDEL made"] * COUNT
+    replies, peak = peak_of(lambda: node.run(node.peer(), *lines))
+    assert peak < 2 * BUDGET + 6 * MB
+    assert "WRITE_REPLY_DROPPED" in reasons(replies)
 
 
 def test_values_returned_without_copying_do_not_count_toward_reply_limit(node):
