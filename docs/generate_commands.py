@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvservice.commands.base.declare import REFUSED
-from kvservice.protocol.table import NO_KEYS, CommandSpec, CommandTable
+from kvservice.protocol.table import CommandSpec, CommandTable
 from kvservice.protocol.unsupported_types import BY_NAME, BY_PREFIX
 
 GROUPS: Final = {
@@ -46,12 +46,12 @@ The newer options are IFEQ, IFNE, IFDEQ and IFDNE of SET; DIFF, DIFF1, ANDOR and
 ONE of BITOP; AGGREGATE COUNT; HSCAN's NOVALUES; ZSCAN's NOSCORES; and those of the stream commands. A command that is
 not on this page does not exist in this version.
 
-- *Arguments* counts what follows the name.
 - *Log*: a `write` goes through the log and is answered when it is on disk (with `fsync = always`, the default). A
   `read` goes to the keys. A `node` command looks at or changes this node or connection only.
 - *Since* is the first version of Redis that had the command.
 
-Every command with subcommands also has HELP. CLUSTER needs the [cluster port](../guides/connect.md#cluster-clients).
+COMMAND DOCS and COMMAND INFO show the arguments and keys of a command. Every command with subcommands also has HELP.
+CLUSTER needs the [cluster port](../guides/connect.md#cluster-clients).
 """
 
 
@@ -67,8 +67,8 @@ def page(table: CommandTable) -> str:
 def _section(group: str, specs: list[CommandSpec]) -> Iterator[str]:
     yield f"## {GROUPS.get(group, group.capitalize())}"
     yield ""
-    yield "| command | what it does | arguments | keys | log | cost | since |"
-    yield "|---|---|---|---|---|---|---|"
+    yield "| command | what it does | log | cost | since |"
+    yield "|---|---|---|---|---|"
     for spec in sorted(_leaves(specs), key=lambda spec: spec.name):
         if spec.summary != HELP and not spec.summary.startswith(REFUSED):
             yield f"| {' | '.join(_cells(spec))} |"
@@ -86,8 +86,6 @@ def _leaves(specs: list[CommandSpec]) -> Iterator[CommandSpec]:
 def _cells(spec: CommandSpec) -> Iterator[str]:
     yield f"`{_spelled(spec)}`"
     yield spec.summary
-    yield _arguments(spec)
-    yield _keys(spec)
     yield "node" if not spec.is_data else "write" if spec.is_write else "read"
     yield re.sub(r"^O\(N\) where N is (?:the number of |the )?(.*)", r"O(\1)", spec.complexity)
     yield spec.since
@@ -95,24 +93,6 @@ def _cells(spec: CommandSpec) -> Iterator[str]:
 
 def _spelled(spec: CommandSpec) -> str:
     return spec.name.replace("|", " ").upper()
-
-
-def _arguments(spec: CommandSpec) -> str:
-    least = spec.arity_min - 1 - spec.name.count("|")
-    return str(least) if spec.arity > 0 else f"{least} or more"
-
-
-def _keys(spec: CommandSpec) -> str:
-    keys = spec.keys
-    if spec.find_keys is not None:
-        return "by options"
-    if keys == NO_KEYS:
-        return ""
-    if keys.first == keys.last:
-        return "1"
-    if keys.last > 0:
-        return str((keys.last - keys.first) // keys.step + 1)
-    return {1: "all", 2: "every second", 3: "every third"}[keys.step]
 
 
 def _refused(table: CommandTable) -> Iterator[str]:

@@ -103,7 +103,7 @@ def test_command_reference_generator_renders_new_command() -> None:
     spec = CommandSpec("frob", lambda _ctx, _args: None, -3, frozenset({"write"}), group="frobs", summary="Frobs.")
     text = page(CommandTable([spec]))
     assert "## Frobs\n" in text
-    assert "| `FROB` | Frobs. | 2 or more |  | write | O(1) | 1.0.0 |" in text
+    assert "| `FROB` | Frobs. | write | O(1) | 1.0.0 |" in text
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
