@@ -16,8 +16,10 @@ from kvservice.cli.connection import CONNECTION_SECTION
 from kvservice.cli.options import Option
 from kvservice.cli.program import program
 
-SHARED_USES_MIN: Final = 5
-"""An option that this many commands declare alike is described only once."""
+SHARED_USES_MIN: Final = 4
+"""An option or argument that this many commands declare alike is described only once."""
+REPEATED_WORDS_MAX: Final = 6
+"""A longer description of any other option stands once, and later commands link to it."""
 
 
 def parts() -> dict[str, str]:
@@ -25,15 +27,21 @@ def parts() -> dict[str, str]:
     commands = dict(_commands(program, "redan"))
     options = [(option, _item(option)) for command in commands.values() for option in _options(command)]
     connection = dict.fromkeys(item for option, item in options if option.section == CONNECTION_SECTION)
+    named = Counter(
+        (_name(each), _item(each))
+        for command in commands.values()
+        for each in command.params
+        if each.help and _item(each) not in connection
+    )
     shared: dict[str, str] = {}
-    flags = {item: option.opts[-1] for option, item in options}
-    for item, uses in Counter(item for _, item in options if item not in connection).most_common():
+    for (name, item), uses in named.most_common():
         if uses >= SHARED_USES_MIN:
-            shared.setdefault(flags[item], item)
+            shared.setdefault(name, item)
     blocks = ["## Connection options", "Every command that connects to a node takes these.", "\n".join(connection)]
     blocks += ["## Shared options", "A command takes these if its section names them.", "\n".join(shared.values())]
+    first_uses: dict[str, str] = {}
     for name, command in commands.items():
-        blocks += _section(name, command, shared)
+        blocks += _section(name, command, shared, first_uses)
     return {"commands": "\n\n".join(filter(None, blocks)) + "\n"}
 
 
@@ -48,15 +56,22 @@ def _options(command: Any) -> list[Any]:
     return [each for each in command.params if isinstance(each, Option)]
 
 
-def _section(name: str, command: Any, shared: dict[str, str]) -> Iterator[str]:
+def _name(parameter: Any) -> str:
+    return str(parameter.opts[-1] if isinstance(parameter, Option) else parameter.human_readable_name.strip("[]"))
+
+
+def _section(name: str, command: Any, shared: dict[str, str], first_uses: dict[str, str]) -> Iterator[str]:
     synopsis, items, flags = [], [], []
     for parameter in command.params:
         item = _item(parameter)
         if not isinstance(parameter, Option):
             synopsis += parameter.get_usage_pieces(click.Context(command))
         if item in shared.values():
-            flags.append(f"`{parameter.opts[-1]}`")
+            flags.append(f"`{_name(parameter)}`")
         elif parameter.help and getattr(parameter, "section", "") != CONNECTION_SECTION:
+            first = first_uses.setdefault(parameter.help, name)
+            if first != name and len(parameter.help.split()) > REPEATED_WORDS_MAX:
+                item = _item(parameter, f"As for [{first.removeprefix('redan ')}](#{first.replace(' ', '-')}).")
             items.append(item)
     if flags:
         items.append(f"- Shared: {', '.join(flags)}")
@@ -67,11 +82,12 @@ def _section(name: str, command: Any, shared: dict[str, str]) -> Iterator[str]:
     yield "\n".join(items)
 
 
-def _item(parameter: Any) -> str:
+def _item(parameter: Any, says: str = "") -> str:
+    says = says or parameter.help
     if not isinstance(parameter, Option):
-        return _wrapped(f"- `{parameter.human_readable_name.strip('[]')}`: {parameter.help}", "  ")
+        return _wrapped(f"- `{_name(parameter)}`: {says}", "  ")
     form = f"{', '.join(parameter.opts)} {parameter.metavar or ''}".strip()
-    text = f"- `{form}`: {parameter.help}"
+    text = f"- `{form}`: {says}"
     if parameter.required:
         text += " Required."
     elif parameter.show_default:
