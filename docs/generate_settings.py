@@ -22,6 +22,8 @@ The tables show each setting's name in a TOML file. The flag and the environment
   source, also in a redis.conf and in `CONFIG SET`. The Helm chart takes only numbers.
 - A list has commas between its items. In a TOML file it can also be an array.
 - Files of settings, passwords and users are UTF-8, with any line ends, and with or without a byte-order mark.
+- A switch takes `yes` or `no`. A setting without a default can be left empty. Certificates and keys are paths of files.
+- An address is `host:port`. A listen address can be a list of several with one port.
 - A host name in a listen address binds every address that it resolves to, and `[::]` binds all of the machine's.
 - In a `.env` file, put single quotes around a value that contains `$` or a backslash.
 - A secret can be read from a file instead. Add `_file` to its name, as in `--requirepass-file`.
@@ -29,6 +31,8 @@ The tables show each setting's name in a TOML file. The flag and the environment
   while the nodes run. If it is empty, a change needs a restart.
 - Some settings are [the same on all nodes](node.md#cluster-wide-settings).
 """
+GENERAL_VALUES: Final = ("host:port", "the path of a file", "yes or no")
+"""Beginnings of the allowed values that many settings share, and that the opening or the description explains."""
 TABLE_HEAD: Final = "| setting | default | description | `CONFIG SET` |\n|---|---|---|---|\n"
 
 
@@ -54,9 +58,19 @@ def config_set_name(setting: Setting) -> str:
 
 
 def _row(setting: Setting) -> str:
-    description = f"{setting.doc} Takes {setting.allowed}.".replace("|", "\\|")
+    description = " ".join(filter(None, (setting.doc, _takes(setting)))).replace("|", "\\|")
     default, name = _code(setting.format(setting.default)), _code(config_set_name(setting))
     return f"| `{setting.field}` | {default} | {description} | {name} |\n"
+
+
+def _takes(setting: Setting) -> str:
+    """Return the sentence about the allowed values, or "" if the opening of the page or the description has them."""
+    if setting.allowed.startswith(GENERAL_VALUES):
+        return ""
+    choices = setting.allowed.removeprefix("one of ").split(", ")
+    if all(f"{choice} = " in setting.doc for choice in choices):
+        return ""
+    return f"Takes {setting.allowed.replace(f'from 0 to {2**63 - 1}', 'of at least 0')}."
 
 
 def _code(text: str) -> str:
