@@ -30,7 +30,8 @@ from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.backups import back_up, endpoint_of, listed, redan, redan_running, restored, until_said
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports, store
-from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
+from tests.harness.manual import section
+from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.sizes import first_in_ci
 from tests.harness.waiting import until
 
@@ -300,7 +301,7 @@ def test_continuous_backup_starts_over_when_target_directory_is_removed(tmp_path
 
 @pytest.mark.nightly
 def test_backup_walkthrough_in_manual_produces_documented_output(tmp_path: Path) -> None:
-    page = (ROOT / "docs/guides/backup.md").read_text().split("\n## ")[1]
+    page = section("docs/guides/backup.md", "Undo a mistake")
     steps = re.findall(r"^\$ (.*)\n((?:[^$`].*\n)*)", page, re.MULTILINE)
     assert len(steps) >= 8
     environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
