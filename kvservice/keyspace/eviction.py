@@ -4,8 +4,9 @@ As in Redis, a few keys are sampled at random, a pool keeps the 16 best candidat
 best of the pool is evicted. That gets nearly the hit rate of exact LRU, with less memory and less work for a read
 (docs/internals/decisions.md).
 
-To evict many keys at once, whole buckets of the table are sampled, since hashing makes each a random sample of all
-keys. The best one in ``samples`` of their keys is evicted, which takes about a third of the time for each victim.
+To evict many keys at once, the keys of a bucket of the table are sampled together. The best one in ``samples`` of them
+is evicted, which takes about a third of the time for each victim. The keys of one hash tag share their buckets and are
+often used together, so no bucket is sampled for more keys than are to be evicted.
 
 Guarantees: a key is not chosen again until it is ``settled``. One call chooses at most ``VICTIMS_MAX`` victims.
 Leaves to the caller: deleting the victims through the log, so that all nodes delete the same keys; calling ``settled``
@@ -154,22 +155,22 @@ class Evictor:
         return [] if victim is None else [victim]
 
     def _choose_from_buckets(self, databases: list[Database], count: int) -> list[Victim]:
-        """Sample whole buckets until there are ``samples`` times ``count`` keys; return the best ``count`` at most."""
-        candidates: list[Candidate] = []
-        seen: set[Victim] = set()
+        """Sample buckets until there are ``samples`` times ``count`` keys; return the best ``count`` at most."""
+        candidates: dict[Victim, int] = {}
         sums = list(accumulate(map(self._count, databases)))
         fruitless = 0
         while len(candidates) < count * self._samples and fruitless < FRUITLESS_MAX:
             db = databases[bisect_right(sums, int(self._fraction() * sums[-1]))]
             keys = db.table.keys_around(self._random_rank(db), self._is_volatile)
-            if (db.index, keys[0]) in seen:
-                fruitless += 1
-                continue
-            fruitless = 0
-            seen.add((db.index, keys[0]))
-            score, index = self._score_of(db), db.index
-            candidates += [Candidate(score(key), index, key) for key in keys if (index, key) not in self._pending]
-        return [(candidate.db, candidate.key) for candidate in nlargest(count, candidates)]
+            if len(keys) > count:
+                first = int(self._fraction() * len(keys))
+                keys = (keys + keys)[first : first + count]
+            score, index, before = self._score_of(db), db.index, len(candidates)
+            for key in keys:
+                if (victim := (index, key)) not in candidates and victim not in self._pending:
+                    candidates[victim] = score(key)
+            fruitless = 0 if len(candidates) > before else fruitless + 1
+        return nlargest(count, candidates, key=candidates.__getitem__)
 
     def _random_rank(self, db: Database) -> int:
         return int(self._fraction() * self._count(db))

@@ -132,6 +132,26 @@ def test_bulk_lru_eviction_mostly_selects_least_recently_used_keys(tagged: bool,
     assert len(gone & set(keys[:2_000])) > 0.95 * len(gone)
 
 
+@pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lfu"])
+@pytest.mark.parametrize("count", [10, 20, 50])
+def test_bulk_eviction_spares_hash_tags_whose_keys_are_all_in_use(policy: str, count: int, ours: InProcess) -> None:
+    evictor, db = evictor_of(ours, policy), ours.databases[0]
+    keys = [b"{%03d}%03d" % (tag, number) for tag in range(200) for number in range(110)]
+    for key in keys:
+        ours.run(b"SET", key, b"value", b"EX", 1000)
+    ours.pass_ms(10_000)
+    used = keys[: len(keys) // 2]
+    for _ in range(3):
+        evictor.touch(0, used, ours.clock.now_ms)
+    gone: set[bytes] = set()
+    for _ in range(100):
+        victims = evictor.victims(count * key_bytes(db, keys[0]), ours.clock.now_ms)
+        gone.update(key for _db, key in victims)
+        evictor.settled(victims)
+    # Random choice would take half of them from those in use.
+    assert len(gone.intersection(used)) < 0.2 * len(gone)
+
+
 def test_lru_eviction_spares_recently_accessed_keys(ours: InProcess) -> None:
     evictor = evictor_of(ours, "allkeys-lru")
     keys = fill(ours, evictor, 1_000)
