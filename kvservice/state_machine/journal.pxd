@@ -7,7 +7,6 @@ cdef Py_ssize_t KEY_BYTES
 
 
 @cython.final
-@cython.no_gc
 cdef class Image:
     cdef readonly object value, expiry_ms
     cdef readonly bint is_copied

@@ -6,7 +6,6 @@ from kvservice.state_machine.context cimport Context
 
 
 @cython.final
-@cython.no_gc
 cdef class Options:
     cdef Py_ssize_t id_at
     cdef bint is_approximate, makes_stream, names_sequence, trims

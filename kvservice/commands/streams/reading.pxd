@@ -6,7 +6,6 @@ from kvservice.state_machine.context cimport Context
 
 
 @cython.final
-@cython.no_gc
 cdef class Reading:
     cdef readonly Py_ssize_t ids_at
     cdef readonly bint keeps_pending
