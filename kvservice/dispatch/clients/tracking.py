@@ -10,7 +10,8 @@ Clients in broadcast mode get invalidations for all keys with a prefix, and thei
 
 Guarantees: an invalidation is sent after the reply to the write that caused it, and after all replies that the client
 is waiting for, which may be older than the change. When a snapshot replaces the state, changes may have been missed,
-so clients are told to flush their whole cache.
+so clients are told to flush their whole cache. Once WATCH is answered, the client has no cached value of those keys
+that is older than the watch.
 Leaves to the caller: reporting each command of a tracking client, and when a held client has all its replies
 (dispatch/connections); recording which call is changing keys (``Runner.running``).
 Reference: Redis ``tracking.c``.
@@ -143,6 +144,9 @@ class Tracking:
             return
         if spec.is_script:
             self.expect_scripts(session)
+        elif args[0] in WATCHES:
+            # The watch does not cover these changes, so they cannot wait for the next turn.
+            self._send()
         is_tracked = mode.tracks_next
         # CLIENT CACHING before MULTI applies to the whole transaction.
         mode.is_marked = mode.is_marked and session.transaction is not None
@@ -176,6 +180,19 @@ class Tracking:
                 self._add_reads(session, spec, args)
                 if spec.is_script:
                     self.expect_scripts(session)
+
+    def note_pending(self, session: Session, args: Args) -> None:
+        """Invalidate the cached keys of a WATCH that is not answered at once. Ignore any other command.
+
+        The watch begins later, or on the leader, after changes that this node may report only behind the reply. A
+        transaction that used the cached value would overwrite them.
+        """
+        mode = session.tracking
+        if mode is None or args[0] not in WATCHES:
+            return
+        for key in dict.fromkeys(map(bytes, args[2:])):
+            if session in self._readers.get(key, ()) or any(map(key.startswith, mode.prefixes)):
+                self._send_to(session, mode, [key])
 
     def _add_reads(self, session: Session, spec: CommandSpec, args: Args) -> None:
         if spec.inside is not None:

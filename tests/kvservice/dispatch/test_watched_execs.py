@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from kvservice.protocol.reply import OK, NullArray, Reply
+from kvservice.protocol.reply import OK, Encoded, NullArray, Reply
 from kvservice.state_machine.machine import Machine
 from replication.core.messages import EntryKind
 from replication.errors import NotApplied
@@ -14,6 +14,7 @@ from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, cluste
 from tests.kvservice.fake_node import FakeNode, Peer, resp, texts
 
 SCRIPT = "EVAL return(1) 0"
+INVALIDATION = Encoded(b">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n")
 ON_EACH_NODE = pytest.mark.parametrize("name", ["n1", "n2"], ids=["leader", "follower"])
 EACH_KIND = pytest.mark.parametrize("inside", [["INCR done"], ["INCR done", SCRIPT], ["INCR done", "CLIENT ID"]])
 
@@ -355,6 +356,30 @@ def test_tracking_client_gets_no_invalidation_for_a_key_that_it_only_watches() -
     node.run(peer, "HELLO 3", "CLIENT TRACKING ON", "WATCH k")
     node.run(node.peer(), "SET k 1")
     assert peer.taken() == []
+
+
+@pytest.mark.parametrize("mode", ["", " BCAST PREFIX k"])
+def test_follower_invalidates_a_cached_key_before_it_answers_its_watch(cluster: FakeCluster, mode: str) -> None:
+    leader, follower = cluster.nodes["n1"], cluster.nodes["n2"]
+    peer = follower.peer()
+    say(cluster, "n2", peer, "HELLO 3", f"CLIENT TRACKING ON{mode}", "GET k")
+    # The watch begins after this write, which the follower has not applied.
+    leader.send(leader.peer(), "SET k 1")
+    leader.turn()
+    cluster.commit()
+    assert say(cluster, "n2", peer, "WATCH k other")[:2] == [INVALIDATION, OK]
+
+
+def test_leader_sends_an_invalidation_before_it_answers_a_watch_of_the_same_turn() -> None:
+    node = FakeNode()
+    peer = node.peer()
+    node.run(peer, "HELLO 3", "CLIENT TRACKING ON", "GET k")
+    node.send(node.peer(), "SET k 1")
+    node.turn()
+    node.commit()
+    assert peer.taken() == []
+    node.send(peer, "WATCH k")
+    assert peer.taken() == [INVALIDATION, OK]
 
 
 @pytest.mark.parametrize("seed", range(20))
