@@ -6,6 +6,9 @@ that is an ordinary pipeline. A command that could hold up the others runs in a 
 wait or take long, and any command while the node refuses, delays or shows commands one by one. A call also leaves its
 batch for a long reply, and if its command has not run because of another call's end, deadline or replies.
 
+Another node limits the replies of a batch together. So it gets only quick reads, which can run again, and writes that
+return no stored value.
+
 Guarantees: a call gets the reply, and is subject to the permissions and limits, that a session of its own would give
 it. It ends once: by ``answer``, ``fail``, ``expire`` or ``cancel``.
 Leaves to the caller: authentication, the limits on calls and request memory, and refusing the commands that need a
@@ -25,6 +28,7 @@ from kvservice.commands.internal.request_ids import COMMAND_AT, GROWING, ONCE
 from kvservice.commands.internal.txn import TXN, commands_in
 from kvservice.dispatch.admission.plain_commands import is_plain
 from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.forwarding.replies_for_peers import ReplyTooLong
 from kvservice.dispatch.status import Timers, UniqueIds
 from kvservice.errors import CommitTimeout, DeadlinePassed, RedanError, RepliesTooLarge
 from kvservice.grpc.session import ApiSession, SessionEnded
@@ -39,6 +43,8 @@ from replication.feature_level import NEWEST_LEVEL
 
 SPARE_MAX: Final = 16
 """Sessions that are kept for further batches. Making one costs as much as several calls."""
+RETURN_VALUES: Final = ("getdel", "getex", "getset")
+"""The quick writes whose reply is a stored value, apart from SET with GET."""
 
 log = Log("grpc")
 
@@ -217,10 +223,18 @@ class CallBatch(ApiSession):
         self.batches.on_answered()
 
     def _is_caused_by_others(self, submission: Submission, error: RedanError) -> bool:
-        """Return whether a command has not run, and might have in a batch of its own."""
+        """Return whether a command has had no effect, and might succeed in a batch of its own."""
         if error.reason == DeadlinePassed.reason:
             return self._timers.now() < submission.due_s
-        return error.reason == RepliesTooLarge.reason
+        return error.reason == RepliesTooLarge.reason or (error.reason == ReplyTooLong.reason and not self.may_write)
+
+    def evict(self) -> None:
+        """Give up the replies that have arrived. Reads run again, so that only those with long replies can fail."""
+        if self.is_batch and not self.may_write:
+            for each in self._unanswered():
+                self.remove(each)
+                self.batches.run_again(each)
+        super().evict()
 
     def set_aside(self, position: int, /) -> Session | None:
         """Give a call a session of its own, so that its long reply counts for it alone and delays no other."""
@@ -406,19 +420,26 @@ class CallBatches:
         # The calls are concurrent, so any order is valid.
         for key, group in groups.items():
             may_write = key[3]
-            if together := group if len(group) == 1 else self._sort_out(group, alone, may_write=may_write):
+            if len(group) == 1:
+                self._run(group, may_write=may_write, is_reusable=True)
+            elif self._runs_here(may_write=may_write):
+                self._run(group, may_write=may_write, is_reusable=True, stays_here=True)
+            elif together := self._sort_out(group, alone, may_write=may_write):
                 self._run(together, may_write=may_write, is_reusable=True)
         for each in alone:
             spec = self._table.find_any(each.args[0])
             is_read = spec is not None and spec.is_data and not (spec.is_write or spec.is_script or spec.blocking)
             self._run([each], may_write=self._table.may_write(each.args), is_reusable=is_read)
 
-    def _sort_out(self, group: list[Submission], alone: list[Submission], *, may_write: bool) -> list[Submission]:
-        """Return those of some calls that can share a batch in the node's present state, and append the others."""
+    def _runs_here(self, *, may_write: bool) -> bool:
+        """Return whether this node takes commands freely now, and computes their replies itself. Hot path."""
         connections = self.connections
         reads_at_once, reads_in_rounds, writes = connections.prepare_fast_path()
-        if not connections.has_other_shards and (writes if may_write else reads_at_once or reads_in_rounds):
-            return group
+        return not connections.has_other_shards and (writes if may_write else reads_at_once or reads_in_rounds)
+
+    def _sort_out(self, group: list[Submission], alone: list[Submission], *, may_write: bool) -> list[Submission]:
+        """Return those of some calls that can share a batch although not ``_runs_here``, and append the others."""
+        connections = self.connections
         if (
             connections.checks_each_command
             # Slowed writes wait one by one, each for its own client's turn and until its own deadline.
@@ -432,7 +453,8 @@ class CallBatches:
         together: list[Submission] = []
         for each in group:
             spec = self._sharing_spec(each.args)
-            (together if spec is not None and spec.is_quick and spec.keys.first else alone).append(each)
+            may_share = spec is not None and spec.is_quick and spec.keys.first and not _returns_value(spec, each.args)
+            (together if may_share else alone).append(each)
         return together
 
     def _batch(self) -> CallBatch:
@@ -442,9 +464,11 @@ class CallBatches:
         batch.id = self.ids.next_session_id()
         return batch
 
-    def _run(self, submissions: list[Submission], *, may_write: bool, is_reusable: bool) -> None:
+    def _run(
+        self, submissions: list[Submission], *, may_write: bool, is_reusable: bool, stays_here: bool = False
+    ) -> None:
         batch = self._batch()
-        batch.is_reusable = is_reusable
+        batch.is_reusable, batch.stays_here = is_reusable, stays_here
         commands = batch.open(submissions, may_write=may_write)
         try:
             batch.run_commands(commands)
@@ -466,6 +490,14 @@ class CallBatches:
 def _may_share(spec: CommandSpec) -> bool:
     """Return whether a command never holds its session while the node takes commands freely."""
     return is_plain(spec, NEWEST_LEVEL) and spec.needs_leader
+
+
+def _returns_value(spec: CommandSpec, args: Args) -> bool:
+    """Return whether a quick command, which may have a request id, is a write whose reply may be long."""
+    if spec.name != "set":
+        return spec.name in RETURN_VALUES
+    options = args[COMMAND_AT + 3 :] if args[0] in (GROWING, ONCE) else args[3:]
+    return b"GET" in map(bytes.upper, options)
 
 
 def _still_wanted(submissions: list[Submission]) -> list[Submission]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
+from sys import maxsize
 from time import perf_counter_ns, time_ns
 from typing import Final, Protocol
 
@@ -437,9 +438,8 @@ class Runner:
         spec = call.spec
         self.running = call
         self.machine.replies.renew()
-        if call.session.is_batch and call.has_writes:
-            # Each call has a budget of its own. Reads share one, because those that it refuses are run again.
-            self.machine.replies.left *= len(call.commands)
+        if call.session.is_batch:
+            self._renew_in_batch(call.specs[0])
         if len(call.commands) > 1 and (
             spec is None or not _is_timed_together(call.session, spec) or self.meter.times_each
         ):
@@ -450,6 +450,12 @@ class Runner:
         if self.touch is not None:
             self.touch(call)
         return replies
+
+    def _renew_in_batch(self, spec: CommandSpec) -> None:
+        """Give a write a reply budget of its own. Reads share one, because those that it refuses are run again."""
+        if spec.is_write:
+            # Quick ones run together, and each returns one value at most.
+            self.machine.replies.left = maxsize if spec.is_quick else self.machine.replies.bytes_max
 
     def _run_timed(self, call: Call, costs: WriteCosts) -> list[Reply]:
         started_s = costs.now()
@@ -474,6 +480,8 @@ class Runner:
                         end += 1
                 if position and self.machine.context.applying:
                     pause()
+                if call.session.is_batch:
+                    self._renew_in_batch(spec)
                 timing = (call.session, call.arrived_ns, perf_counter_ns())
                 together = spec if end == position + 1 else specs[position:end]
                 replies += self._execute(call.db, together, commands[position:end], timing)

@@ -179,6 +179,18 @@ async def test_replies_of_one_batch_do_not_count_against_each_other(monkeypatch)
             assert [response.values for response in responses] == [[bytes(3000)]] * 4
 
 
+@pytest.mark.parametrize("first", [b"LPOP long 9", b"GETDEL long_text"])
+async def test_very_long_reply_of_a_write_does_not_drop_that_of_the_next_call(monkeypatch, first):
+    async with filled() as (node, client):
+        await client.execute(b"RPUSH", b"long", *[bytes(100)] * 9)
+        await client.execute(b"SET", b"long_text", bytes(900))
+        node.machine.replies.bytes_max = 300
+        polls = Polls(node, monkeypatch)
+        calls = [lambda line=line: client.execute(*line.split()) for line in (first, b"GETDEL text")]
+        _long, short = await asyncio.gather(*await polls.together(*calls))
+        assert (polls.sizes, short.bulk) == ([2], b"v")
+
+
 @asynccontextmanager
 async def two_connections(node, **options) -> AsyncIterator:
     async with node.channel() as first, node.channel() as second:
