@@ -277,14 +277,21 @@ async def _read_group(opening: Opening, machine: Machine, cluster_meta: ClusterM
 
 async def _begin_anew(opening: Opening, cluster_meta: ClusterMeta, damage: Damaged) -> ClusterMeta:
     """Move the damaged data aside and return metadata for a quarantine. Re-raise if there is no other member."""
-    config, directory, disk, scheduler = opening.config, opening.directory, opening.disk, opening.scheduler
+    config = opening.config
     members = {
         *cluster_meta.latest.members,
         *cluster_meta.configuration.members,
         *(m.name for m in config.initial_cluster),
     }
     if not members - {config.name}:
-        _refuse_damage(damage, config, disk)
+        _refuse_damage(damage, config, opening.disk)
+    return await set_log_aside(opening.directory, opening.disk, cluster_meta, str(damage), opening.scheduler)
+
+
+async def set_log_aside(
+    directory: DataDir, disk: Disk, cluster_meta: ClusterMeta, reason: str, scheduler: Scheduler = EVENT_LOOP
+) -> ClusterMeta:
+    """Move the closed log and the snapshots aside, and return the metadata of a quarantine. Raises StorageError."""
     salvaged = await scheduler.in_thread(salvage, directory.wal, disk)
     anew = cluster_meta._replace(
         configuration=cluster_meta.latest if cluster_meta.latest.members else cluster_meta.configuration,
@@ -295,7 +302,7 @@ async def _begin_anew(opening: Opening, cluster_meta: ClusterMeta, damage: Damag
     # Record the fresh start first. After a crash in between, the next start finds the damage and moves it again.
     await scheduler.in_thread(directory.write_cluster_meta, meta_format.encode(anew), log_created=False)
     moved = await scheduler.in_thread(directory.set_aside, ["wal", "snapshots"], new_label(directory.path, disk))
-    log.error(Event.DAMAGE_SET_ASIDE, error=str(damage), moved=", ".join(map(str, moved)))
+    log.error(Event.DAMAGE_SET_ASIDE, error=reason, moved=", ".join(map(str, moved)))
     return anew
 
 

@@ -184,6 +184,10 @@ class Event(StrEnum):
         "This node has founded a cluster on an empty directory, but is a member of another. It stops serving.",
     )
     OLD_COPY_FOUND = "old_copy_found", "A member has seen a later state of this data directory. A quarantine begins."
+    LOG_CONTRADICTED = (
+        "log_contradicted",
+        "The leader lacks entries that this node has committed. If a majority follows it, this node starts anew.",
+    )
     CUT_OFF = "cut_off", "This node has had no leader, or has been behind it, for seconds. It sends its clients away."
     REMOVED_FROM_CLUSTER = "removed_from_cluster", "This node was removed from the cluster. Stop it."
     QUARANTINE_BEGUN = (

@@ -37,7 +37,7 @@ from kvservice.cluster.changed_settings import ChangedSettings
 from kvservice.cluster.client_requests import ClientRequests
 from kvservice.cluster.founding import Claim, Claims, refuse_beside_redis_files
 from kvservice.cluster.group import RaftGroup, Repairs
-from kvservice.cluster.opening import has_data, open_directory, stored_cluster_meta
+from kvservice.cluster.opening import has_data, open_directory, set_log_aside, stored_cluster_meta
 from kvservice.cluster.peer_access import (
     LocalOnly,
     is_local_only,
@@ -76,6 +76,7 @@ from kvservice.protocol.table import CommandSpec
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import Config
 from kvservice.shards.shards import Shards
+from kvservice.snapshots.replay import free_keys
 from kvservice.snapshots.scheduler import EVENT_LOOP
 from persistence.data_dir import DataDir
 from persistence.disk import SPARE_FILES, RealDisk
@@ -93,6 +94,8 @@ EXIT_USAGE: Final = 2
 EXIT_STORAGE: Final = 3
 START_STEP: Final = 1 << 24
 """If the clock is behind, a start's number rises at random, so that a copy of the directory does not repeat it."""
+STARTS_MAX: Final = 8
+"""In one process, since each start leaves some memory behind. After that, it is the supervisor's turn."""
 TICK_OVERDUE_SECONDS: Final = 5.0
 """A timer that is this late on a running event loop will not fire any more."""
 DRAIN_POLL_SECONDS: Final = 0.005
@@ -101,12 +104,19 @@ PUT_BACK_SECONDS: Final = 1.0
 STOP_SNAPSHOT_SECONDS: Final = 20.0
 STOP_SECONDS: Final = 35.0
 """For the snapshot and for closing the log. The chart allows 45 s, which leaves some for freeing the memory."""
+OVERRULED: Final = (
+    "a majority follows a leader that lacks entries which this node has committed: the other disks were put back from "
+    "earlier copies, or have lost writes that were not synced"
+)
 
 log = Log("server")
 
 
-class ClusterMistaken(Exception):  # noqa: N818 - it says what happened
-    """The node has stopped serving a cluster that it should not have founded. Its next start decides what follows."""
+class StartsAgain(Exception):  # noqa: N818 - it says what happens
+    """The node has stopped because its data is not its cluster's. Its next start decides what follows."""
+
+    def __init__(self, *, is_overruled: bool) -> None:
+        self.is_overruled = is_overruled
 
 
 def run(config: Config, redis_paths: Sequence[Path] = ()) -> int:
@@ -117,15 +127,18 @@ def run(config: Config, redis_paths: Sequence[Path] = ()) -> int:
         lambda: config.shutdown_delay_seconds + config.shutdown_timeout_seconds + STOP_SECONDS, EXIT_STORAGE
     )
 
-    async def serve() -> int:
+    async def serve(is_overruled: bool) -> int:
         with deadline.started_by_signals():
-            return await Server(config, deadline.start, redis_paths).serve()
+            return await Server(config, deadline.start, redis_paths).serve(is_overruled=is_overruled)
 
     try:
-        try:
-            return uvloop.run(serve(), loop_factory=EventLoop)
-        except ClusterMistaken:
-            return uvloop.run(serve(), loop_factory=EventLoop)
+        is_overruled = False
+        for _ in range(STARTS_MAX):
+            try:
+                return uvloop.run(serve(is_overruled), loop_factory=EventLoop)
+            except StartsAgain as stop:
+                is_overruled = stop.is_overruled
+        return EXIT_FAILURE
     except StorageError as error:
         log.error(Event.DATA_DIRECTORY_REFUSED, error=str(error))
         return EXIT_STORAGE
@@ -163,8 +176,8 @@ class Server:
         self._has_failed = False
         """Whether a fatal error occurred, after which nothing may be acknowledged, snapshotted or sealed."""
 
-    async def serve(self) -> int:
-        """Run the node; return the exit code."""
+    async def serve(self, *, is_overruled: bool = False) -> int:
+        """Run the node; return the exit code. ``is_overruled``: the cluster has gone on without this node's log."""
         self.loop = asyncio.get_running_loop()
         self._stop = asyncio.Event()
         self._failed = asyncio.Event()
@@ -182,6 +195,9 @@ class Server:
         self._unconnected = placeholders_of(lambda: self._assemble(directory))
         self.peers.may_found = not is_unreadable
         try:
+            # Only now, because the last start may have gone on writing snapshots until its event loop ended.
+            if is_overruled and (cluster_meta := stored_cluster_meta(directory)) is not None:
+                await set_log_aside(directory, self.disk, cluster_meta, OVERRULED)
             if not has_data(directory, self.disk):
                 refuse_beside_redis_files(self.config, [*existing_files(self._redis_files)])
             await refuse_other_machines(self.config, peer_addresses(self.config, stored_cluster_meta(directory)))
@@ -194,13 +210,20 @@ class Server:
                     self._ready()
                     await self._stop.wait()
                     await self._drain()
-            if self.claims.late is not None and self._disk_failure is None:
-                raise ClusterMistaken
         finally:
             await self._close_planes()
             directory.close()
+        if self._starts_again:
+            # Otherwise memory would have to hold the keys of both starts.
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(free_keys(self.machine), STOP_SNAPSHOT_SECONDS)
+            raise StartsAgain(is_overruled=self.group.is_overruled)
         log.info(Event.NODE_STOPPED, exit_code=self._exit_code)
         return self._exit_code
+
+    @property
+    def _starts_again(self) -> bool:
+        return (self.claims.late is not None or self.group.is_overruled) and self._disk_failure is None
 
     # -- starting ------------------------------------------------------------------------------------------------------
 
@@ -301,6 +324,7 @@ class Server:
             on_failed_duty=platform.on_failed_duty,
             shard_refusal=lambda: self.shards.refusal,
         )
+        self.group.on_overruled = self._refuse_everything
         self.shards: Shards = parts.new_shards(peers.shard_streams, crash_point)
         peers.shard_streams.accept = self.shards.links.accept
         self.shards.links.on_claimed = lambda cluster_id, sender: claims.received(Claim(cluster_id, sender, ""))
@@ -524,8 +548,8 @@ class Server:
         self._is_draining = True
         log.info(Event.DRAIN_STARTED)
         self.group.announce_stop()
-        # After a claim the process starts again, and systemd would kill one that it takes for stopping.
-        if self.claims.late is None:
+        # systemd would kill a process that it takes for stopping.
+        if not self._starts_again:
             systemd.notify("STOPPING=1")
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._failed.wait(), self.config.shutdown_delay_seconds)

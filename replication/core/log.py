@@ -107,6 +107,12 @@ class RaftLog:
             return self.run_terms[-1]
         return self.run_terms[bisect_right(self.run_starts, index) - 1]
 
+    def contradicts(self, index: int, term: int) -> bool:
+        """Return whether a log with an entry of ``term`` at ``index`` is known to lack a committed entry."""
+        if index < self.base_index:
+            return term > self.base_term
+        return index <= self.committed and self.term_of(index) != term
+
     def last_of_term_at_most(self, index: int, term: int) -> tuple[int, int]:
         """Return the last position up to ``index`` whose term is at most ``term``, as (index, term).
 

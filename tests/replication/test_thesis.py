@@ -327,7 +327,7 @@ def test_follower_rejects_append_when_previous_index_and_term_do_not_match(
     raft.step("n2", AppendEntries(2, previous_index, previous_term, 0, [], 0))
     (answer,) = turn(raft)
     if hint is None:
-        assert answer == ("n2", AppendReply(2, True, max(previous_index, 1), 0, 0, 0))
+        assert answer == ("n2", AppendReply(2, True, previous_index, 0, 0, 0))
     else:
         assert answer == ("n2", AppendReply(2, False, previous_index, *hint, 0))
     assert [entry.term for entry in log_of(raft)] == [1, 2]

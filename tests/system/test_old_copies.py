@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,8 @@ import pytest
 from persistence.data_dir import read_meta, write_meta
 from persistence.disk import RealDisk
 from tests.harness.backups import redan
-from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses
+from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, REDIS_ERRORS, ClusterNode, ClusterProcesses, store
+from tests.harness.waiting import until
 from tests.released.programs import TODAY, released_program
 from tests.released.releases import LATEST, LEVELS
 
@@ -99,6 +101,33 @@ def test_copies_of_all_running_members_start_without_a_quarantine(tmp_path: Path
         cluster.until_settled()
         assert cluster.leader().client().get("order") == b"paid"
         assert not any(node.has_said("quarantine_begun") for node in cluster.running())
+
+
+@pytest.mark.parametrize("has_later_term", [False, True])
+def test_latest_copy_that_starts_last_takes_the_data_of_the_majority(has_later_term: bool, tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 3) as cluster:
+        n1, n2, n3 = cluster.nodes.values()
+        store(n1.client(), "before", "copies")
+        cluster.until_all_applied()
+        for node in (n1, n2):
+            take_copy(node)
+        for _ in range(4 if has_later_term else 0):
+            cluster.ctl("transfer", cluster.followers()[0].name)
+        for number in range(20):
+            store(n3.client(), "between", str(number))
+        cluster.kill_all()
+        for node in (n1, n2):
+            put_back(node)
+            node.launch()
+        cluster.wait_until_ready()
+        store(n1.client(), "after", "restore")
+        n3.launch()
+        n3.wait_for_events("quarantine_ended")
+        n3.read_addresses()
+        for node in (n1, n2, n3):
+            read = partial(node.client().mget, "before", "between", "after")
+            assert until(read, f"{node.name} to serve", ignoring=REDIS_ERRORS) == [b"copies", None, b"restore"]
+        assert [(node.data_dir / "damaged").exists() for node in (n1, n2, n3)] == [False, False, True]
 
 
 def test_majority_of_old_copies_names_recover_which_keeps_the_latest_data(tmp_path: Path) -> None:

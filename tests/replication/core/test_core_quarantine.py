@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from replication.core.log import RaftLog
 from replication.core.membership import Configuration
 from replication.core.messages import (
@@ -154,3 +156,41 @@ def test_leader_that_learns_of_its_own_loss_steps_down_and_does_not_campaign() -
     raft.campaign()
     assert (raft.role, raft.leader) == (Role.FOLLOWER, None)
     assert ready(raft).hard_state == HardState(raft.term, "n1", True)
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        AppendEntries(3, 1, 1, 1, entries([3], 2), 0),
+        AppendEntries(3, 1, 1, 1, entries([2, 2, 2, 3], 2), 0),
+        AppendEntries(3, 2, 2, 2, [], 0),
+        AppendEntries(3, 4, 1, 4, entries([3], 5), 0),
+        InstallSnapshot(3, 2, 2, MEMBERS),
+    ],
+)
+def test_leader_that_contradicts_a_committed_entry_is_neither_followed_nor_answered(message) -> None:
+    raft = node(terms=[1, 1, 1, 2], committed=4)
+    raft.step("n2", message)
+    raft.step("n2", Heartbeat(3, 0, 1))
+    assert turn(raft) == []
+    assert (raft.leader, raft.rival.name, raft.rival.has_majority) == (None, "n2", False)
+    raft.step("n3", AppendEntries(4, 4, 2, 4, [], 0))
+    assert (raft.leader, raft.rival) == ("n3", None)
+
+
+@pytest.mark.parametrize(("terms", "commit_index", "proof_index"), [([3], 1, 2), ([2, 3], 2, 3), ([2], 7, 8)])
+def test_node_is_overruled_only_once_its_rival_has_committed_an_entry_of_its_term(
+    terms: list[int], commit_index: int, proof_index: int
+) -> None:
+    raft = node(terms=[1, 1, 1], committed=3)
+    raft.step("n2", AppendEntries(3, 1, 1, commit_index, entries(terms, 2), 0))
+    raft.step("n2", Heartbeat(3, 0, 0, leader_commit=proof_index - 1))
+    assert not raft.rival.has_majority
+    raft.step("n2", Heartbeat(3, 0, 0, leader_commit=proof_index))
+    assert raft.rival.has_majority
+
+
+def test_follower_acknowledges_no_committed_entry_that_the_leader_has_not_named() -> None:
+    raft = node(terms=[1, 1, 1], committed=3)
+    raft.step("n2", AppendEntries(2, 1, 1, 1, [], 0))
+    assert turn(raft) == [("n2", AppendReply(2, True, 1, 0, 0, 0))]
