@@ -101,6 +101,7 @@ class NodeIdentity:
         "grpc_address",
         "grpc_tls_address",
         "incarnation",
+        "may_know_old_members",
         "name",
         "peer_address",
         "read_mode",
@@ -139,6 +140,8 @@ class NodeIdentity:
         self.cluster_level: Callable[[], int] = unconnected(lambda: OLDEST_LEVEL)
         """Returns the cluster's feature level. Peers that do not support it are refused."""
         self.wall_clock_ms: Callable[[], int] = unconnected(lambda: 0)
+        self.may_know_old_members: Callable[[], bool] = unconnected(lambda: False)
+        """Returns whether this node has yet to catch up, so that those whom it dials may have left the cluster."""
         self.generations: GenerationPort | None = None
         """Set before the first stream opens."""
 
@@ -169,6 +172,7 @@ class NodeIdentity:
             generation=generations.own,
             skipped_generations=[{"before": before, "after": after} for before, after in generations.skipped],
             receiver_generation=generations.of_receiver,
+            may_know_old_members=self.may_know_old_members(),
         )
 
     def accept(self, greeting: raft_pb2.Greeting, *, expected: str | None = None) -> Introduction:

@@ -10,6 +10,8 @@ D. It starts alone on an empty directory, and a node of an existing cluster clai
    and returns in quarantine. It waits CLAIM_SECONDS for a claim before it founds a cluster.
 E. Such a claim arrives only after it has founded an empty cluster, which has fewer than ESTABLISHED_VOTERS. It
    stops serving. Without keys and other members, it starts again as in D. Otherwise an operator has to choose.
+   The claim of a node that is catching up does not count here: it dials former members, and a recovered copy dials the
+   members of its original.
 
 Guarantees: a claim of case E is durable, so a restart does not undo it. A cluster that was restored, recovered, or
 founded by an earlier version is never claimed: the members that it has replaced may still be running.
@@ -47,6 +49,8 @@ class Claim(NamedTuple):
     sender: str
     peer_address: str
     """Where the sender tells who the members are; empty if it belongs to another shard."""
+    may_be_outdated: bool = False
+    """The sender has yet to catch up. If it is right, it claims this node again once it has."""
 
     def __str__(self) -> str:
         return f"{self.sender} takes this node for a member of the cluster {self.cluster_id}"
@@ -134,7 +138,7 @@ class Claims:
         """Take a claim."""
         if claim.peer_address:
             self._latest = claim
-        if self._is_founded and self.late is None and not self._is_established():
+        if self._is_founded and self.late is None and not (claim.may_be_outdated or self._is_established()):
             log.error(Event.CLUSTER_MISTAKEN, text=f"{claim}, so this node has lost its disk; it stops serving")
             self.late = claim
             self.stop_serving()

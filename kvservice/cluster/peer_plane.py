@@ -159,7 +159,12 @@ class PeerPlane:
             on_stream_ended=lambda sender: self.peers.stream_ended(sender),
             on_refused=self._log_refusal,
             on_claimed=lambda greeting: self.on_claimed(
-                Claim(greeting.cluster_id, printable_name(greeting.sender), greeting.peer_address)
+                Claim(
+                    greeting.cluster_id,
+                    printable_name(greeting.sender),
+                    greeting.peer_address,
+                    greeting.may_know_old_members,
+                )
             ),
             secret=secret,
             rules=rules,

@@ -110,6 +110,55 @@ def test_recovered_node_keeps_serving_while_its_former_members_dial_it(grown: Cl
     assert first.client().get("unseen") == b"1"
 
 
+def test_new_node_at_the_address_of_a_removed_member_survives_a_member_that_missed_the_removal(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 4) as cluster:
+        absent, removed = cluster["n2"], cluster["n4"]
+        absent.stop()
+        cluster.leader()
+        cluster.ctl("remove", "n4")
+        removed.kill()
+        with ClusterNode("n4", tmp_path / "new", int(removed.peer_address.rpartition(":")[2])) as new:
+            new.client().set("order", "paid")
+            # The member must dial its former peer before it learns of the removal.
+            others = cluster.running()
+            for other in others:
+                other.pause()
+            absent.launch()
+            new.wait_for_events("peer_refused")
+            for other in others:
+                other.resume()
+            absent.wait_until_ready()
+            assert not new.has_said("cluster_mistaken")
+            assert new.client().get("order") == b"paid"
+
+
+def test_single_voter_survives_the_start_of_a_recovered_copy_of_its_replica(tmp_path: Path) -> None:
+    with ClusterNode("n1", tmp_path / "n1", free_ports(1)[0]) as first:
+        joins = ("--join", first.peer_address, "--read-replica", "yes")
+        with ClusterNode("n2", tmp_path / "n2", free_ports(1)[0], *joins) as replica, replica.client() as client:
+            # The copy dials the members of the original for as long as it replays these.
+            client.setrange("bits", 30_000_000, "x")
+            for _ in range(12):
+                client.bitop("not", "bits", "bits")
+        redan("recover", replica.data_dir, "--name", "n2", "--yes")
+        with ClusterNode("n2", tmp_path / "n2", free_ports(1)[0]):
+            assert not first.has_said("cluster_mistaken")
+            assert first.client().exists("bits")
+
+
+def test_lone_learner_that_starts_late_stops_the_first_node_that_lost_its_disk(tmp_path: Path) -> None:
+    with ClusterNode("n1", tmp_path / "n1", free_ports(1)[0]) as first:
+        with ClusterNode("n2", tmp_path / "n2", free_ports(1)[0], "--join", first.peer_address) as learner:
+            first.kill()
+        shutil.rmtree(first.data_dir)
+        first.start().client().set("unseen", 1)
+        try:
+            learner.launch()
+            assert first.wait() == EXIT_USAGE
+        finally:
+            learner.kill()
+
+
 def test_single_node_of_shard_0_that_lost_its_disk_stops_serving_when_another_shard_dials_it(tmp_path: Path) -> None:
     with ShardProcesses(tmp_path, nodes=1) as shards:
         shards.prepare()
