@@ -9,6 +9,9 @@ available than before. Through the joint configuration, one voter becomes three 
 
 A learner is not ready while its vote is due, so that a cluster whose nodes are all ready is as safe as it looks.
 
+By default, a learner does not ask if its memory is so small that the cluster would then refuse writes
+(cluster/voter_memory).
+
 Guarantees: a promoted learner had reported that it is neither in quarantine nor diverged. Only ordinary configuration
 entries are written.
 Leaves to the caller: calling ``check`` once a second, and broadcasting the status.
@@ -18,6 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -25,9 +29,17 @@ from kvservice.cluster.caught_up import CatchUpRounds
 from kvservice.cluster.containment import SILENT_CHECKS, Containment
 from kvservice.cluster.readiness import reasons_of
 from kvservice.dispatch.execution.lag import Lag
+from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 from replication.core.membership import PROMOTE, Change
 from replication.node import Node
+
+TOO_SMALL: Final = (
+    "the keys exceed the default maxmemory of this node, so with its vote the cluster would refuse writes. Give it "
+    "more memory, or set maxmemory"
+)
+
+log = Log("cluster")
 
 
 class Vote(Enum):
@@ -65,6 +77,9 @@ class Promotion:
         self._vote = vote
         self._rounds: CatchUpRounds | None = None
         self._checks = 0
+        self.would_stop_writes: Callable[[], bool] = lambda: False
+        """Returns whether the keys exceed the default ``maxmemory`` only once this node is a voter."""
+        self._has_warned = False
         self._has_served_alone = False
         """Whether this node has been ready as a lone learner. It keeps its clients when a second one joins."""
         containment.status = replace(containment.status, expects_vote=vote is not Vote.UNWANTED)
@@ -109,6 +124,11 @@ class Promotion:
             self._has_served_alone = True
         elif self._has_served_alone and not self._lacks_vote:
             self._has_served_alone = False
+        if wants_vote and self._vote is Vote.WANTED and self.would_stop_writes():
+            wants_vote = False
+            if not self._has_warned:
+                self._has_warned = True
+                log.warning(Event.VOTE_WITHHELD, text=TOO_SMALL)
         if wants_vote == containment.status.wants_vote:
             return False
         containment.status = replace(containment.status, wants_vote=wants_vote)

@@ -188,6 +188,7 @@ class Event(StrEnum):
         "log_contradicted",
         "The leader lacks entries that this node has committed. If a majority follows it, this node starts anew.",
     )
+    VOTE_WITHHELD = "vote_withheld", "This learner has too little memory, so it does not ask to be promoted."
     CUT_OFF = "cut_off", "This node has had no leader, or has been behind it, for seconds. It sends its clients away."
     REMOVED_FROM_CLUSTER = "removed_from_cluster", "This node was removed from the cluster. Stop it."
     QUARANTINE_BEGUN = (

@@ -53,3 +53,19 @@ def test_smallest_voter_decides_while_it_is_down_and_until_it_is_removed(tmp_pat
         until_limit_is(200 * MB)
         cluster.ctl("remove", "n3")
         until_limit_is(300 * MB)
+
+
+@pytest.mark.slow
+def test_small_node_that_joins_gets_no_vote_until_the_keys_fit_into_its_limit(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 3, "--process-memory-max", "1gb") as cluster:
+        client = cluster.leader().client()
+        for number in range(160):
+            client.setrange(f"k{number}", MB, "x")
+        small = cluster.joining("n4", "--process-memory-max", "290mb")
+        small.launch()
+        small.wait_for_events("vote_withheld")
+        assert not small.has_said("node_ready")
+        assert client.set("order", "paid")
+        client.delete(*(f"k{number}" for number in range(80)))
+        small.wait_until_ready()
+        cluster.until(lambda: limit_of(small) == 145 * MB, "the limit of the new voter")
