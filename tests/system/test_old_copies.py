@@ -103,15 +103,15 @@ def test_copies_of_all_running_members_start_without_a_quarantine(tmp_path: Path
         assert not any(node.has_said("quarantine_begun") for node in cluster.running())
 
 
-@pytest.mark.parametrize("has_later_term", [False, True])
-def test_latest_copy_that_starts_last_takes_the_data_of_the_majority(has_later_term: bool, tmp_path: Path) -> None:
+@pytest.mark.parametrize("elections", [0, 1, 4])
+def test_latest_copy_that_starts_last_takes_the_data_of_the_majority(elections: int, tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         n1, n2, n3 = cluster.nodes.values()
         store(n1.client(), "before", "copies")
         cluster.until_all_applied()
         for node in (n1, n2):
             take_copy(node)
-        for _ in range(4 if has_later_term else 0):
+        for _ in range(elections):
             cluster.ctl("transfer", cluster.followers()[0].name)
         for number in range(20):
             store(n3.client(), "between", str(number))
