@@ -470,11 +470,13 @@ class Machine:
     def _write_beyond_budget(self, context: Any, spec: CommandSpec, args: Args, mode: Mode) -> Reply:
         """Run a write of a client whose budget is used up; return its reply, or an error if there is no room for it."""
         budget = self.replies
-        before_bytes = self.memory.key_bytes + sum(map(len, args))
+        before_bytes = self.memory.key_bytes
         with budget.replaced(budget.bytes_max):
             [reply] = self.call(context, spec, [args], mode)
             reply_bytes = budget.bytes_max - budget.left
-        return reply if budget.settle(reply_bytes, before_bytes - self.memory.key_bytes) else DROPPED
+        return (
+            reply if budget.settle(reply_bytes, sum(map(len, args)), before_bytes, self.memory.key_bytes) else DROPPED
+        )
 
     def discard_long_reply(self, spec: CommandSpec, reply: Reply) -> None:
         """Free the reply of a long write with pauses, because no client will get it."""

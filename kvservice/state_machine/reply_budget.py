@@ -45,7 +45,8 @@ class ReplyBudget:
     """The budget of the commands that run now."""
 
     __slots__ = (
-        "_entry_bytes", "_entry_index", "_readers", "bytes_max", "expects_long", "grown_bytes", "kept_bytes", "left",
+        "_entry_bytes", "_entry_index", "_readers", "bytes_max", "expects_long", "grown_bytes", "kept_bytes",
+        "key_bytes", "left",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -53,6 +54,8 @@ class ReplyBudget:
         """``left`` is negative once the budget is used up."""
         self.grown_bytes = 0
         """What writes have added to the keys beyond their arguments while the budget was used up, as SETRANGE can."""
+        self.key_bytes: int | None = None
+        """What the keys took after the last write that began with the budget used up."""
         self.expects_long = False
         """Whether a command has announced that it is long, so that the next reply is handled with pauses."""
         self.kept_bytes = 0
@@ -83,6 +86,7 @@ class ReplyBudget:
         """Reset the budget for the next client's commands."""
         self.left = self.bytes_max
         self.grown_bytes = 0
+        self.key_bytes = None
 
     @contextmanager
     def replaced(self, size_bytes: int) -> Iterator[None]:
@@ -106,13 +110,17 @@ class ReplyBudget:
             size = memory_of(reply) if size > self.bytes_max >> 8 else size
         self.left -= size
 
-    def settle(self, reply_bytes: int, removed_bytes: int) -> bool:
+    def settle(self, reply_bytes: int, argument_bytes: int, before_bytes: int, after_bytes: int) -> bool:
         """Account for a write that began with the budget used up; return whether its reply may be kept.
 
-        ``removed_bytes``: its arguments, plus what the keys took before it, minus what they take now.
+        ``before_bytes`` and ``after_bytes`` are what the keys took before and after it.
         """
-        self.left += removed_bytes
-        self.grown_bytes -= min(removed_bytes, 0)
+        removed_bytes = argument_bytes + before_bytes - after_bytes
+        # Writes run uncounted while there is room again. Removing what they have added must not make more room.
+        added_bytes = 0 if self.key_bytes is None else before_bytes - self.key_bytes
+        self.key_bytes = after_bytes
+        self.left += removed_bytes - added_bytes
+        self.grown_bytes += max(added_bytes, 0) - min(removed_bytes, 0)
         # A reply has more bytes around each element than a collection. Data that short commands have just made is no
         # data that was there anyway.
         is_removed_data = reply_bytes <= removed_bytes * 3 // 2 and self.grown_bytes <= self.bytes_max

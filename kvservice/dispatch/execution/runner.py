@@ -454,8 +454,10 @@ class Runner:
     def _renew_in_batch(self, spec: CommandSpec) -> None:
         """Give a write a reply budget of its own. Reads share one, because those that it refuses are run again."""
         if spec.is_write:
-            # Quick ones run together, and each returns one value at most.
-            self.machine.replies.left = maxsize if spec.is_quick else self.machine.replies.bytes_max
+            self.machine.replies.renew()
+            if spec.is_quick:
+                # They run together, and each returns one value at most.
+                self.machine.replies.left = maxsize
 
     def _run_timed(self, call: Call, costs: WriteCosts) -> list[Reply]:
         started_s = costs.now()

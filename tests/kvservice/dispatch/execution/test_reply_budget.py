@@ -128,6 +128,16 @@ def test_data_that_short_commands_make_and_remove_again_stays_within_memory_limi
     assert "WRITE_REPLY_DROPPED" in reasons(replies)
 
 
+@pytest.mark.parametrize("is_transaction", [False, True])
+@pytest.mark.parametrize("remove", ["DEL made", "GETDEL made"])
+def test_temporary_key_that_is_made_read_and_deleted_makes_no_room_for_replies(node, remove, is_transaction):
+    lines = [f"SETRANGE made {MB - 1} x", "GETRANGE made 1 -1", remove] * COUNT
+    replies, peak = peak_of(lambda: node.run(node.peer(), *(["MULTI", *lines, "EXEC"] if is_transaction else lines)))
+    assert peak < 2 * BUDGET + 6 * MB
+    assert "REPLIES_TOO_LARGE" in reasons(replies[-1] if is_transaction else replies)
+    assert replayed(node)[0].is_equal(node.machine)
+
+
 def test_values_returned_without_copying_do_not_count_toward_reply_limit(node):
     peer = node.peer()
     node.run(peer, *(f"SET k{number} {'v' * MB}" for number in range(8)))
