@@ -451,6 +451,28 @@ def test_unknown_outcome_leaves_an_event(tmp_path: Path, role: str) -> None:
         assert event["after_index"]
 
 
+@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("route", ["multi", "watch", "txn"])
+def test_unknown_outcome_of_many_small_deletions_leaves_an_event(tmp_path: Path, role: str, route: str) -> None:
+    options = ("--fsync", "os", "--outcome-timeout-ms", "500", *KEEPS_CLIENTS)
+    with ClusterProcesses(tmp_path, 2, *options, *DEFAULT_ELECTION_TIMEOUT) as pair:
+        node, other = (pair.leader(), pair.followers()[0])[:: 1 if role == "leader" else -1]
+        halves = [["DEL", *MANY[first::2]] for first in (0, 1)]
+        pipeline = node.client().pipeline()
+        node.client().set("k", "v")
+        if route == "watch":
+            pipeline.watch("w")
+            pipeline.multi()
+        for args in halves:
+            pipeline.execute_command(*args)
+        txn = kv_pb2.TxnRequest(success=[kv_pb2.Command(args=encoded(args)) for args in halves])
+        other.pause()
+        with pytest.raises((redis.ResponseError, grpc.RpcError)):
+            stub_at(node).Txn(txn) if route == "txn" else pipeline.execute()
+        [event] = node.wait_for_events("audit")
+        assert (event["command"], event["outcome"], event["index"]) == ("DEL", "unknown", None)
+
+
 def test_each_shard_reports_to_the_node_of_the_client(tmp_path: Path) -> None:
     with ShardProcesses(tmp_path, 2, 2, SECRET) as shards:
         assert {"PrepareShards", "PlanShards"} == {

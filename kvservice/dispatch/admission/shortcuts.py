@@ -33,8 +33,10 @@ from kvservice.errors import RedanError
 from kvservice.node.acl.prefixes import EVERY_KEY, NO_KEY, Prefixes, prefixes_of
 from kvservice.node.acl.rules import User
 from kvservice.node.this_node import ThisNode
+from kvservice.protocol.auditing import MANY_KEYS
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, are_alike
+from kvservice.state_machine.bulk_deletions import bulk_deletions
 from kvservice.state_machine.call_modes import WALK
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.slot_check import checked_slot
@@ -191,7 +193,7 @@ class Shortcuts:
             inner = self._plain.get(command[0])
             if inner is None or not (inner.keys.first and inner.arity_min <= len(command) <= inner.fast_path_args_max):
                 return None
-        return spec
+        return None if len(args) > MANY_KEYS and _deletes_in_bulk(commands_in(args)) else spec
 
     def admitted_in_transaction(self, session: Session, inside: Sequence[Args]) -> list[CommandSpec] | None:
         """Return the specs of commands between MULTI and EXEC if all are plain and allowed, or None. Hot path."""
@@ -200,7 +202,7 @@ class Shortcuts:
         specs = self._admitted(session, inside, 0)
         if len(specs) < len(inside) or (session.is_trusted and any(spec.take_apart for spec in specs)):
             return None
-        return specs if bytes_of(inside) <= CARRIED_BYTES_MAX else None
+        return specs if bytes_of(inside) <= CARRIED_BYTES_MAX and not _deletes_in_bulk(inside) else None
 
     def admits_control(self, session: Session, spec: CommandSpec, args: Args) -> bool:
         """Return whether a well-formed MULTI, EXEC, WATCH or UNWATCH is allowed, apart from its commands. Hot path."""
@@ -388,3 +390,8 @@ def _has_short_inputs(spec: CommandSpec, args: Args, sizes: StoredSizes) -> bool
         value = sizes.stored(key)
         elements += len(cast("Sized", value)) if type(value) in COLLECTIONS else 0
     return size_bytes <= SHORT_BYTES_MAX and elements <= SHORT_ELEMENTS_MAX
+
+
+def _deletes_in_bulk(inside: Sequence[Args]) -> bool:
+    """Return whether a transaction is audited although its commands are plain. Only ``Admitter.admit`` notes that."""
+    return sum(map(len, inside)) > MANY_KEYS and any(bulk_deletions(inside, 0))
