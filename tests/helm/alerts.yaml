@@ -53,6 +53,12 @@ tests:
       - expr: count by (namespace) (ALERTS{alertname="RedanQuorumAtRisk",alertstate="firing"})
         eval_time: 50m
         exp_samples: [{labels: '{namespace="three"}', value: 1}, {labels: '{namespace="five"}', value: 1}]
+  # One election after a restart of all nodes, which skips terms.
+  - interval: 1m
+    input_series:
+      - {series: 'redan_raft_term{namespace="n",job="j",pod="a"}', values: "7x20 1008x40"}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: RedanLeaderFlapping, exp_alerts: []}
   # An election a minute; a follower far behind; a state that differs; a disk that takes 0.1 s.
   - interval: 1m
     input_series:

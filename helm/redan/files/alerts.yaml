@@ -105,7 +105,8 @@ groups:
           description: At most a bare majority of {{ $labels.job }} is working. If one more node fails, the cluster is unavailable.
           runbook: "#one-node-is-down"
       - alert: RedanLeaderFlapping
-        expr: max by (namespace, job, shard) (increase(redan_raft_term[15m])) > 4
+        # The first election after a start skips many terms, so the size of a rise says nothing.
+        expr: max by (namespace, job, shard) (changes(redan_raft_term[15m])) > 4
         for: 5m
         labels: {severity: warning}
         annotations:
