@@ -298,6 +298,10 @@ def _is_waiting_learner(member: MemberFacts) -> bool:
 
 def _learner_waiting(member: MemberFacts, facts: Facts) -> Alarm:
     text = "It has caught up, but does not count toward the majority, so no more nodes may fail than without it. "
+    if member.report is not None and member.report.is_too_small_to_vote:
+        text += "The keys exceed its default maxmemory, so with its vote the cluster would refuse writes. "
+        text += "Give it more memory, or set maxmemory."
+        return _alarm("learner_waiting", member.name, f"{member.name} has no vote", text)
     if len(facts.voters) == 1:
         text += "Learners of a single voter are promoted in pairs, because two voters tolerate no failure either. "
     if member.not_ready:

@@ -101,6 +101,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     needs_password: bool | None = None
     """Whether clients have to log in; None while the node may not know its users."""
     is_read_replica: bool = False
+    is_too_small_to_vote: bool = False
+    """Whether its vote would lower the default ``maxmemory`` below the size of the keys."""
     is_upgrade_held: bool = False
     is_peer_port_open: bool = False
     """Whether it listens beyond loopback with neither a cluster secret nor TLS."""

@@ -165,6 +165,7 @@ class Reporter:
             rotating=config.rotating,
             needs_password=self._needs_password(),
             is_read_replica=config.read_replica,
+            is_too_small_to_vote=node.budget.would_stop_writes_as_voter(used_bytes),
             is_upgrade_held=node.is_upgrade_held,
             is_peer_port_open=self._is_peer_port_open(),
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),

@@ -373,6 +373,13 @@ def test_only_a_learner_that_is_no_read_replica_raises_an_alarm():
     assert [(alarm.kind, alarm.node) for alarm in alarms] == [("learner_waiting", "n5")]
 
 
+@pytest.mark.parametrize("not_ready", [[], ["awaiting promotion"]])
+def test_alarm_advises_no_promotion_that_would_stop_writes(not_ready):
+    (alarm,) = lasting(3600, count=4, learners="n4", n4=Report(not_ready=not_ready, is_too_small_to_vote=True))
+    assert "Give it more memory" in alarm.text
+    assert "promote" not in repr(alarm).lower()
+
+
 @pytest.mark.parametrize("reason", ["loading", "catching up", "building indexes", "draining", "diverged", "any other"])
 def test_summary_never_counts_on_a_voter_that_it_serves_without(reason):
     assert verdict_of(facts(n2=saying(reason)), [])[1:3] in (
