@@ -8,6 +8,7 @@ from replication.core.log import RaftLog
 from replication.core.membership import Configuration
 from replication.core.messages import (
     AppendEntries,
+    AppendPiece,
     AppendReply,
     HardState,
     Heartbeat,
@@ -188,6 +189,22 @@ def test_node_is_overruled_only_once_its_rival_has_committed_an_entry_of_its_ter
     assert not raft.rival.has_majority
     raft.step("n2", Heartbeat(3, 0, 0, leader_commit=proof_index))
     assert raft.rival.has_majority
+
+
+def test_piece_of_a_rivals_append_is_not_answered() -> None:
+    raft = node(terms=[1, 1, 1], committed=3)
+    raft.step("n2", AppendEntries(3, 1, 1, 1, entries([3], 2), 0))
+    raft.step("n2", AppendPiece(3, 0))
+    assert (turn(raft), raft.leader, raft.rival.has_majority) == ([], None, False)
+
+
+@pytest.mark.parametrize(("term", "is_rival"), [(1, False), (2, False), (3, True)])
+def test_entry_before_the_compacted_log_shows_a_rival_only_by_a_later_term(term: int, is_rival: bool) -> None:
+    raft = node(terms=[1, 1, 2, 2], committed=4)
+    raft.take_committed()
+    raft.log.compact(4)
+    raft.step("n2", AppendEntries(3, 2, term, 2, [], 0))
+    assert (raft.rival is not None) is is_rival
 
 
 def test_follower_acknowledges_no_committed_entry_that_the_leader_has_not_named() -> None:
