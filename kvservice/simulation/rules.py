@@ -6,6 +6,7 @@ They have the Raft paper's names where it has one:
     one vote               a voter votes for one candidate per term, also across restarts, unless its disk is lost
     elected                a leader has the votes of a majority (of both voter sets in a joint configuration)
     durable vote           a vote is on the voter's disk before it is sent, and is still there at the next start
+    leader completeness    no node has a rival: a leader whose log contradicts an entry that the node has committed
     state machine safety   all nodes apply the same entry at an index
     order of applying      each node applies every index once, in order
     durable acknowledgment a follower acknowledges only entries that are on its disk
@@ -242,6 +243,11 @@ class Rules:
     def _has(self, name: str, entry: Entry) -> bool:
         disk = self.disks.get(name)
         return disk is not None and (disk.is_doubtful or disk.holds(entry.index, entry.term))
+
+    def has_no_rival(self, node: Node) -> None:
+        """Check that a node can follow its leader. A real node that cannot would set its log aside."""
+        if (rival := node.raft.rival) is not None:
+            raise RuleBroken("leader completeness", f"{rival.name} lacks an entry that {node.raft.name} has committed")
 
     def has_committed_more(self, node: Node) -> bool:
         """Note a node's commit index, and return whether no node had reached it before."""

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from tests.harness.raft_schedule import Schedule
 
 STAMP_MS = 7
+TERMS_TO_SKIP = 1000
 
 
 class Letter(NamedTuple):
@@ -158,6 +159,8 @@ class Member:
             rng.randrange,
         )
         self.raft.stamp_ms = STAMP_MS
+        # Only every other start skips terms, so that members which do and members which do not meet.
+        self.raft.terms_to_skip = 0 if self.life % 2 else TERMS_TO_SKIP
         self.apply()
 
     def crash(self) -> None:
@@ -231,6 +234,7 @@ class Member:
             return
         self.peer_lives[letter.sender] = letter.sender_life
         self.raft.step(letter.sender, letter.message)
+        assert self.raft.rival is None, f"{self.name} takes the sender of {letter} for a rival"
 
     def answer_fetch(self) -> None:
         """Complete the core's oldest request to read log entries from disk for a peer.

@@ -197,7 +197,7 @@ EXPECTED: Final = {
     "votes twice": Expected("durable vote", CROWD, seed=3),
     "votes before durable": Expected("durable vote", FORGETFUL),
     "asks before own vote is durable": Expected("durable vote", FORGETFUL),
-    "votes for shorter logs": Expected("state machine safety", RESTLESS, seed=37),
+    "votes for shorter logs": Expected("leader completeness", RESTLESS, seed=29),
     "pre votes count as votes": Expected("elected", CROWD),
     "ignores quarantine": Expected("match", WORN),
     "does not match logs": Expected("state machine safety", LONG_TAILS),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,7 +11,8 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.simulation.rules import DurableLog, RuleBroken, Rules, check_keys, digest_of
 from kvservice.state_machine.machine import Machine
 from replication.core.membership import Configuration
-from replication.core.messages import Entry, HardState
+from replication.core.messages import AppendEntries, Entry, HardState
+from tests.harness.lone_raft import node
 
 THREE = Configuration(("a", "b", "c"))
 
@@ -217,3 +219,11 @@ def test_simulator_detects_nodes_with_different_data_at_same_log_index() -> None
     assert rules.states_compared == 1
     with pytest.raises(RuleBroken, match="equal states"):
         rules.state("c", 64, 6)
+
+
+def test_simulator_detects_leader_that_lacks_a_committed_entry() -> None:
+    raft = node(terms=[1, 1], committed=2)
+    three().has_no_rival(SimpleNamespace(raft=raft))
+    raft.step("n2", AppendEntries(3, 2, 2, 0, [], 0))
+    with pytest.raises(RuleBroken, match="leader completeness"):
+        three().has_no_rival(SimpleNamespace(raft=raft))
