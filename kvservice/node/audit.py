@@ -34,6 +34,7 @@ from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
 from kvservice.state_machine.bulk_deletions import bulk_deletions
 from kvservice.state_machine.shard_plan import HOME
+from kvservice.state_machine.tables.shards import ShardTable
 from replication.wiring import unconnected
 
 OWN: Final = "local"
@@ -83,6 +84,7 @@ class AuditTrail:
         self._config = config
         self._table = table
         self._machine = machine
+        self._shards = machine.context.tables.of(ShardTable)
         self.changes: dict[Change, None] = {}
         """Those that are under way, oldest first."""
         self.after: Callable[[float, Callable[[], None]], object] = unconnected(lambda _seconds, act: act())
@@ -229,6 +231,8 @@ class AuditTrail:
         del fields["origin"], fields["relayed_over"]
         if event.index is not None:
             del fields["after_index"]
+        if event.shard == HOME and self._shards.owned is None:
+            del fields["shard"]
         always = ("user", "index")
         log_audit({
             name: value for name, value in fields.items()

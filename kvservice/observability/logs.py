@@ -380,7 +380,7 @@ def log_audit(fields: dict[str, object]) -> None:
         _state.divert(Event.AUDIT, fields)
         return
     address = str(fields["address"])
-    source = (fields["command"], fields["user"], address.rpartition(":")[0] or address, fields["shard"])
+    source = (fields["command"], fields["user"], address.rpartition(":")[0] or address, fields.get("shard"))
     index = fields["index"]
     if _state.audit_limit.admits((*source, fields.get("db")), index if isinstance(index, int) else None):
         _state.write_urgent("info", "audit", Event.AUDIT, fields)
@@ -495,6 +495,8 @@ def _log_audit_limited(kind: Kind, left_out: LeftOut) -> None:
         "count": left_out.count, "dropped": Event.AUDIT, "first_index": left_out.first, "last_index": left_out.last,
         "reason": f"more than {LINES_MAX} in {AUDIT_WINDOW_SECONDS:g} s",
     }  # fmt: skip
+    if fields["shard"] is None:
+        del fields["shard"]
     _state.write_urgent("warning", "audit", Event.LOG_LINES_DROPPED, fields)
 
 
