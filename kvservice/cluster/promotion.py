@@ -69,7 +69,9 @@ class Promotion:
         containment: Containment,
         now_s: Callable[[], float],
         vote: Vote,
+        would_stop_writes: Callable[[], bool],
     ) -> None:
+        # would_stop_writes: returns whether the keys exceed the default maxmemory only once this node is a voter.
         self._node = node
         self._lag = lag
         self._containment = containment
@@ -77,8 +79,7 @@ class Promotion:
         self._vote = vote
         self._rounds: CatchUpRounds | None = None
         self._checks = 0
-        self.would_stop_writes: Callable[[], bool] = lambda: False
-        """Returns whether the keys exceed the default ``maxmemory`` only once this node is a voter."""
+        self._would_stop_writes = would_stop_writes
         self._has_warned = False
         self._has_served_alone = False
         """Whether this node has been ready as a lone learner. It keeps its clients when a second one joins."""
@@ -124,7 +125,7 @@ class Promotion:
             self._has_served_alone = True
         elif self._has_served_alone and not self._lacks_vote:
             self._has_served_alone = False
-        if wants_vote and self._vote is Vote.WANTED and self.would_stop_writes():
+        if wants_vote and self._vote is Vote.WANTED and self._would_stop_writes():
             wants_vote = False
             if not self._has_warned:
                 self._has_warned = True

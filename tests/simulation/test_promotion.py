@@ -42,6 +42,7 @@ class GrowingWorld(World):
                     process.loader.containment,
                     process.scheduler.now,
                     Vote.WANTED,
+                    lambda: False,
                 )
                 process.later(0, lambda process=process, promotion=promotion: self._check(process, promotion))
 

@@ -74,7 +74,7 @@ class Member:
             change=lambda changes, _done: self.changes.append(changes),
         )
         containment = SimpleNamespace(name=name, status=Status(), status_of=statuses.get, applied_by=self.applied.get)
-        self.promotion = Promotion(self.node, None, containment, lambda: 0, Vote.WANTED)
+        self.promotion = Promotion(self.node, None, containment, lambda: 0, Vote.WANTED, lambda: False)
 
 
 @pytest.fixture(autouse=True)
