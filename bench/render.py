@@ -16,13 +16,16 @@ from typing import Final
 from bench.apps import tables as apps
 from bench.apps.picture import picture
 from bench.lib.comparison import figure_table
-from bench.lib.experiment import progress, side_by_side, table_text
+from bench.lib.experiment import cell_text, progress, side_by_side, table_text
 from bench.lib.report import ROOT, table
 from bench.published import PARTS, PUBLISHED, QUICK, Results, by_version, problems, read
 from bench.waits.jobs import JOBS
 
 PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/guides/sizing.md")
 CHART: Final = "docs/reference/performance.svg"
+HEADLINE_INTERFACES: Final = ("RESP, 50 clients", "RESP, pipelines of 16", "RESP on three nodes, 50 clients")
+HEADLINE_DATA: Final = ("string of 64 B", "counter with TTL", "session, 400 B with TTL", "hash of 2 expiring fields")
+"""A quick run measures only some of these."""
 BUSY_CORES_MAX: Final = 0.25
 BLOCK: Final = re.compile(r"<!-- figures: (?P<name>[a-z-]+) -->\n.*?<!-- /figures -->", re.DOTALL)
 
@@ -49,6 +52,7 @@ def blocks(results: Results) -> dict[str, str]:
         "chart": "![Rates and latencies of Redan and Redis, on one node and on three](performance.svg)",
         "headline-rates": apps.headlines(both),
         "headline-latencies": apps.headline_latencies(both),
+        "headline-costs": headline_costs(results),
         "latency": apps.latencies(both),
         "read-modes": apps.read_modes(both),
         "follower-lease-rates": apps.follower_lease_rates({"": both, ", with network delay": results["delay"]}),
@@ -67,6 +71,18 @@ def tables_of(result: apps.Result) -> str:
     if "figures" in result:
         return figure_table(result["figures"])
     return "\n\n".join(map(table_text, result["tables"]))
+
+
+def headline_costs(results: Results) -> str:
+    """Return the README's ratios of processor time over the whole command set, and of memory."""
+    by_interface = {row[0]: row for row in results["breadth"]["tables"][0]["rows"]}
+    by_data = {row[0].removesuffix(", bytes"): row[-1] for row in results["memory"]["tables"][0]["rows"]}
+    rows = []
+    for name in filter(by_interface.__contains__, HEADLINE_INTERFACES):
+        _, _, count, _, of_all, _ = by_interface[name]
+        rows.append([f"Processor time of {count} cases, {name}", cell_text(of_all)])
+    rows += [[f"Memory of a {name}", cell_text(by_data[name])] for name in HEADLINE_DATA if name in by_data]
+    return table(["Cost", "Ratio to Redis"], rows)
 
 
 def waits(result: apps.Result) -> str:
@@ -95,7 +111,7 @@ def origin(results: Results) -> str:
         other = "are of Redan {redan} (commit {commit}), measured on {day} with {cores} cores of {cpu}.".format_map(
             _facts(some)
         )
-        text += f"\nThe tables of {' and '.join(some)} {other}"
+        text += f"\nThe tables of {', '.join(some)} {other}"
     if busy := [name for name, environment in environments.items() if environment["busy_cores"] > BUSY_CORES_MAX]:
         text += f"\nThe machine had other work when these parts began: {', '.join(busy)}."
     return text

@@ -35,6 +35,9 @@ def results() -> Results:
             )
         ]
     made["delay"]["series"] = made["three-nodes"]["series"]
+    by_interface = [["RESP, 50 clients", "Redis", 184, 1.1, 1.3, "SET: 2"], ["HTTP", "RESP", 7, None, 24, "GET: 39"]]
+    made["breadth"]["tables"] = [{"title": "", "head": [*"abcdef"], "rows": by_interface}]
+    made["memory"]["tables"] = [{"title": "", "head": [*"abcd"], "rows": [["string of 64 B, bytes", 120, 90, 0.75]]}]
     made["waits"]["tables"] = [{"rows": [["multi", 1, 2, 10, 20]]}, {"rows": [["multi", 3, 4, 30, 40]]}]
     return made
 
@@ -100,6 +103,14 @@ def test_readme_shows_latency_of_three_nodes_under_each_servers_name(results: Re
     lines = render.blocks(results)["headline-latencies"].splitlines()
     head, _rule, get, _set = ([cell.strip() for cell in line.split("|")[2:-1]] for line in lines)
     assert (head, get) == (["Redis", "Redan", "`follower-lease`"], ["3 / 30", "6 / 60", "4 / 40"])
+
+
+def test_readme_shows_the_cost_of_all_cases_and_of_memory_as_ratios(results):
+    rows = render.blocks(results)["headline-costs"].splitlines()[2:]
+    assert [[cell.strip() for cell in row.split("|")[1:-1]] for row in rows] == [
+        ["Processor time of 184 cases, RESP, 50 clients", "1.3"],
+        ["Memory of a string of 64 B", "0.75"],
+    ]
 
 
 def test_follower_leases_have_a_table_of_their_own(results: Results) -> None:
