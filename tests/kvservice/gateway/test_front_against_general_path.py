@@ -191,6 +191,15 @@ def test_compiled_resp_server_handles_transactions_and_blocking_pops_without_pyt
     assert node.node.machine.databases[db].key_count == 1
 
 
+@pytest.mark.parametrize("rest", [b"\rE\rE", b"xx$x", b"  *"])
+def test_broken_input_after_a_name_without_a_line_end_is_refused_at_once(make_node, rest):
+    node = make_node(has_front=True)
+    client = node.connect()
+    client.send_bytes(b"*3\r\n$6\r\nEXPIRE" + rest + b"\r")
+    node.settle()
+    assert client.taken().startswith(b"-ERR Protocol error")
+
+
 def test_compiled_resp_server_works_with_slowlog_disabled(make_node):
     node = make_node(has_front=True, slowlog_log_slower_than=-1)
     assert node.ask(node.connect(), "HSET h f v", "GET k", "SLOWLOG LEN") == b":1\r\n$-1\r\n:0\r\n"
