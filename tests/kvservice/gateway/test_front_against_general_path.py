@@ -192,10 +192,11 @@ def test_compiled_resp_server_handles_transactions_and_blocking_pops_without_pyt
 
 
 @pytest.mark.parametrize("rest", [b"\rE\rE", b"xx$x", b"  *"])
-def test_broken_input_after_a_name_without_a_line_end_is_refused_at_once(make_node, rest):
-    node = make_node(has_front=True)
+@pytest.mark.parametrize("has_front", [True, False])
+def test_broken_input_after_a_name_without_a_line_end_is_refused_at_once(make_node, rest, has_front):
+    node = make_node(has_front=has_front)
     client = node.connect()
-    client.send_bytes(b"*3\r\n$6\r\nEXPIRE" + rest + b"\r")
+    client.send_bytes(b"*3\r\n$6\r\nEXPIRE" + rest + b"\rE")
     node.settle()
     assert client.taken().startswith(b"-ERR Protocol error")
 
