@@ -14,6 +14,8 @@ Leaves to the caller: stopping and starting pods. New members become voters by t
     other than those below are passed to `redan ctl`.
 """
 
+from __future__ import annotations
+
 import argparse
 import json
 import socket
