@@ -2,8 +2,6 @@
 
 import { status } from '@grpc/grpc-js';
 import assert from 'node:assert/strict';
-import { once } from 'node:events';
-import { type AddressInfo, createServer } from 'node:net';
 import { test } from 'node:test';
 
 import {
@@ -315,11 +313,7 @@ test('call on a closed client fails', async () => {
 });
 
 test('connection failure is reported as not applied', async () => {
-  const gone = createServer().listen(0, '127.0.0.1');
-  await once(gone, 'listening');
-  const { port } = gone.address() as AddressInfo;
-  gone.close();
-  await using([`127.0.0.1:${port}`], { timeout: 1000, attemptTimeout: 500 }, async (client) => {
+  await using(['127.0.0.1:1'], { timeout: 1000, attemptTimeout: 500 }, async (client) => {
     await assert.rejects(client.get('k'), NotAppliedError);
     await assert.rejects(client.set('k', 'v'), NotAppliedError);
   });

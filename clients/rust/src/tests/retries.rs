@@ -87,8 +87,13 @@ async fn without_request_ids_only_unapplied_writes_are_retried() {
 
 #[tokio::test]
 async fn connection_failure_is_reported_as_not_applied() {
-    let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap(); // and listens no more
-    let client = Client::connect([nobody.to_string()]).timeout(Duration::from_millis(100)).lazy().unwrap();
+    // The socket does not listen, so connections are refused. It keeps the port from the nodes of other tests.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let nobody = socket.local_addr().unwrap();
+    // A pause beyond the time limit ends each call with its refusal, and not with an attempt that is cut short.
+    let for_ever = Duration::from_secs(1 << 32);
+    let client = Client::connect([nobody.to_string()]).pauses(for_ever, for_ever).lazy().unwrap();
     let error = client.set("k", "v").await.unwrap_err();
     assert!(matches!(error, Error::NotApplied(_)));
     assert!(error.to_string().starts_with(&format!("Unavailable: {nobody}: Connection refused")), "{error}");
