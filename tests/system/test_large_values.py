@@ -3,6 +3,7 @@
 import json
 import subprocess
 from base64 import b64encode
+from functools import partial
 from hashlib import sha1
 from pathlib import Path
 from random import Random
@@ -89,6 +90,31 @@ def test_cluster_accepts_value_of_maximum_size_and_rejects_larger_one(tmp_path, 
         assert (client.llen("list"), client.dbsize()) == (mebibytes, 1)
         until(lambda: any(node.has_said("script_writes_too_much") for node in cluster.running()), "the warning")
         until(lambda: "script_too_large" in alarms_of(other), "the alarm")
+
+
+def test_long_pop_through_a_follower_delivers_its_elements_or_takes_none(tmp_path):
+    element = b"x" * MIB
+    with ClusterProcesses(tmp_path, 3, *CHART, *PATIENT) as cluster:
+        follower = cluster.followers()[0]
+        client, url = follower.client(), f"http://{endpoint_of(follower, 'admin')}/v1/command"
+
+        def over_grpc(count):
+            settings = Settings(timeout=TIMEOUT_S, attempt_timeout=TIMEOUT_S)
+            with Client([follower.grpc_endpoint], settings=settings) as typed:
+                return typed.execute("LPOP", "jobs", count)
+
+        def over_http(count):
+            answer = httpx.post(url, json={"command": ["LPOP", "jobs", str(count)]}, timeout=TIMEOUT_S)
+            if answer.is_error:
+                raise redis.ResponseError(answer.text)
+            return answer.json()["reply"]
+
+        for pop in (partial(client.lpop, "jobs"), over_grpc, over_http):
+            while client.rpush("jobs", element) < 70:
+                pass
+            with pytest.raises((redis.ResponseError, RedanError), match="removes and returns at most"):
+                pop(70)
+            assert (len(pop(59)), client.llen("jobs")) == (59, 11)
 
 
 def test_http_api_accepts_base64_value_of_maximum_size(tmp_path):

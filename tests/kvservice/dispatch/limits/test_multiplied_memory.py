@@ -7,6 +7,7 @@ import pytest
 from kvservice.commands.base import write_replies
 from kvservice.commands.generic import sort
 from kvservice.commands.streams import repeats
+from kvservice.settings.size_limits import GRPC_MESSAGE_BYTES
 from kvservice.state_machine.speculation import Speculation
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import OLDEST_SERVING_LEVEL
@@ -110,6 +111,68 @@ def test_pop_of_too_many_elements_is_refused_and_takes_none(monkeypatch, name):
     assert isinstance(node.say(POPS[name].format(1)), list)
     assert isinstance(node.say(POPS[name].format(1000)), list)
     assert node.say("DBSIZE") == 2
+
+
+REMOVING = {
+    **{name: (line.format(4), line.format(3)) for name, line in POPS.items()},
+    "spop of a part": ("SPOP more 4", "SPOP more 3"),
+    "hgetdel": ("HGETDEL hash FIELDS 4 a b c d", "HGETDEL hash FIELDS 4 a b c c"),
+    "hgetex": ("HGETEX hash PXAT 1 FIELDS 4 a b c d", "HGETEX hash PXAT 1 FIELDS 3 a b c"),
+}
+
+
+def with_long_elements():
+    """Return a node with collections of elements of 1,000 bytes."""
+    a, b, c, d, e = (letter * 1000 for letter in "abcde")
+    return IndexedNode(
+        f"RPUSH list {a} {b} {c} {d}",
+        f"SADD set {a} {b} {c} {d}",
+        f"SADD more {a} {b} {c} {d} {e}",
+        f"ZADD ranks 1 {a} 2 {b} 3 {c} 4 {d}",
+        f"HSET hash a {a} b {b} c {c} d {d}",
+    )
+
+
+def count_elements(node):
+    return sum(node.say(line) for line in ("LLEN list", "SCARD set", "SCARD more", "ZCARD ranks", "HLEN hash"))
+
+
+@pytest.mark.parametrize("name", REMOVING)
+def test_command_that_would_remove_more_than_a_reply_takes_is_refused_and_removes_nothing(monkeypatch, name):
+    monkeypatch.setattr(write_replies, "REMOVED_BYTES_MAX", 3500)
+    node, (too_long, fitting) = with_long_elements(), REMOVING[name]
+    assert "removes and returns at most 3500 bytes" in node.say(too_long)
+    assert count_elements(node) == 21
+    assert isinstance(node.say(fitting), list)
+    assert count_elements(node) == 18
+
+
+@pytest.mark.parametrize("name", REMOVING)
+def test_entries_below_level_8_remove_any_number_of_bytes(monkeypatch, name):
+    monkeypatch.setattr(write_replies, "REMOVED_BYTES_MAX", 3500)
+    node = with_long_elements()
+    node.machine.tables.of(FeatureLevel).value = 7
+    assert isinstance(node.say(REMOVING[name][0]), list)
+    assert count_elements(node) == 17
+
+
+@pytest.mark.parametrize(("command", "is_refused"), [("LPOP", False), ("RPOP", True)])
+def test_only_the_popped_end_of_a_list_counts(monkeypatch, command, is_refused):
+    monkeypatch.setattr(write_replies, "REMOVED_BYTES_MAX", 1500)
+    node = IndexedNode(f"RPUSH list a b {VALUE} {VALUE}")
+    assert isinstance(node.say(f"{command} list 2"), str) == is_refused
+
+
+@pytest.mark.parametrize("name", POPS)
+def test_single_element_of_any_length_is_popped(monkeypatch, name):
+    monkeypatch.setattr(write_replies, "REMOVED_BYTES_MAX", 10)
+    node = with_long_elements()
+    assert isinstance(node.say(POPS[name].format(1)), list)
+    assert count_elements(node) == 20
+
+
+def test_longest_reply_of_removed_elements_fits_into_a_grpc_message():
+    assert write_replies.REMOVED_BYTES_MAX + MB < GRPC_MESSAGE_BYTES
 
 
 def test_blocked_pop_that_would_take_too_many_elements_is_refused_when_they_arrive(monkeypatch):
