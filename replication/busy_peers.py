@@ -15,20 +15,20 @@ an HTTP/2 PING on demand.)
 
 Guarantees: one probe at a time per peer, and no call waits longer than PROBE_SECONDS. No timeout waits for a probe, so
 a peer that is gone is detected as early as without probes.
-Leaves to the caller: choosing the peers to probe, and how long to wait for a busy one (``Raft.peer_busy``).
+Leaves to the caller: choosing the peers to probe, and how long to wait for a busy one (``Raft.peer_busy``, and
+kvservice/shards/links).
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Final
+from typing import Final, Protocol
 
 import grpc
 
 from replication.http2.client import NO_METHOD
 from replication.peer_channel import METADATA_BYTES_MAX
-from replication.peer_link import PeerLink
 
 PADDING: Final = (("redan-ping", "0" * (METADATA_BYTES_MAX + 1)),)
 PROBE_SECONDS: Final = 10.0
@@ -39,20 +39,28 @@ PING_SECONDS: Final = 0.1
 """Between pings: a heartbeat interval."""
 
 
+class Probed(Protocol):
+    """A link to a member, or a stream to another shard."""
+
+    peer: str
+    channel: grpc.aio.Channel | None
+    """None unless it is open."""
+
+
 class BusyPeers:
     """Probes silent peers."""
 
-    def __init__(self, spawn: Callable[[Coroutine[None, None, None]], None]) -> None:
+    def __init__(self, spawn: Callable[[Coroutine[None, None, None]], object]) -> None:
         self._spawn = spawn
-        self._probed: set[PeerLink] = set()
+        self._probed: set[Probed] = set()
 
-    def probe(self, link: PeerLink | None, on_busy: Callable[[str], None]) -> None:
+    def probe(self, link: Probed | None, on_busy: Callable[[str], None]) -> None:
         """Find out why a peer is silent. ``on_busy`` is called with its name repeatedly while it is busy."""
-        if link is not None and link.is_open and link not in self._probed:
+        if link is not None and link.channel is not None and link not in self._probed:
             self._probed.add(link)
             self._spawn(self._probe(link, on_busy))
 
-    async def _probe(self, link: PeerLink, on_busy: Callable[[str], None]) -> None:
+    async def _probe(self, link: Probed, on_busy: Callable[[str], None]) -> None:
         try:
             channel = link.channel
             if channel is None:

@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol
 
 import grpc
 from google.protobuf.message import DecodeError
 
 from redan.raft.v1 import raft_pb2
+from replication.busy_peers import BusyPeers
 from replication.peer_channel import Dialer, problem_of
 from replication.peer_link import LinkBroken, RawStream, first_response
 from replication.peer_pump import TURN_BYTES, Pump, pump_of
@@ -41,7 +42,11 @@ class Receiver(Protocol):
 class ShardStream:
     """One end of a stream. Requests and responses have the same encoding."""
 
-    def __init__(self) -> None:
+    def __init__(self, busy_peers: BusyPeers, peer: str = "") -> None:
+        self._busy_peers = busy_peers
+        self.peer = peer
+        self.channel: grpc.aio.Channel | None = None
+        """Of a stream that this node has dialed, while it carries messages."""
         self.receiver: Receiver
         self.task: asyncio.Task[Any]
         self.queued_bytes = 0
@@ -60,6 +65,10 @@ class ShardStream:
         if not self._is_flush_due:
             self._is_flush_due = True
             self._loop.call_soon(self._flush)
+
+    def probe(self, on_busy: Callable[[], None]) -> None:
+        """Find out why a dialed node is silent, and call back repeatedly while its event loop is blocked."""
+        self._busy_peers.probe(self, lambda _peer: on_busy())
 
     def close(self) -> None:
         """End the stream."""
@@ -81,6 +90,7 @@ class ShardStream:
 
     def _drop(self) -> None:
         self.is_closed, self.queued_bytes = True, 0
+        self.channel = None
         self._queue.clear()
 
     def _flush(self) -> None:
@@ -116,17 +126,22 @@ class ShardStreams:
     def __init__(self, dialer: Dialer) -> None:
         self._dialer = dialer
         self._dialed: set[asyncio.Task[None]] = set()
+        self._busy_peers = BusyPeers(self._spawn)
         self.accept: Callable[[ShardStream], Receiver] = unconnected()
         """Takes a stream that another node has opened."""
 
     def dial(self, address: str, receiver: Receiver) -> ShardStream:
         """Begin to connect to a peer address."""
-        stream = ShardStream()
+        stream = ShardStream(self._busy_peers, address)
         stream.receiver = receiver
-        stream.task = task = asyncio.create_task(self._carry(address, stream), name=f"link to {address}")
+        stream.task = self._spawn(self._carry(address, stream), f"link to {address}")
+        return stream
+
+    def _spawn(self, work: Coroutine[None, None, None], name: str = "probe of a link") -> asyncio.Task[None]:
+        task = asyncio.create_task(work, name=name)
         self._dialed.add(task)
         task.add_done_callback(self._dialed.discard)
-        return stream
+        return task
 
     async def _carry(self, address: str, stream: ShardStream) -> None:
         channel, reason = None, ENDED
@@ -135,6 +150,7 @@ class ShardStreams:
             proof = await self._dialer.proof(channel)
             call: RawStream = channel.stream_stream(LINK)(metadata=proof.metadata)
             await first_response(call, b"", proof)
+            stream.channel = channel
             await stream.carry(call)
         except (LinkBroken, grpc.aio.AioRpcError, OSError, DecodeError) as error:
             reason = problem_of(error) or ENDED
@@ -146,7 +162,7 @@ class ShardStreams:
     async def serve(self, context: grpc.aio.ServicerContext[bytes, bytes]) -> None:
         """Carry a stream that another node has opened, once that node has proved the secret."""
         await context.write(b"")
-        stream, task = ShardStream(), asyncio.current_task()
+        stream, task = ShardStream(self._busy_peers), asyncio.current_task()
         assert task is not None
         stream.task = task
         stream.receiver = self.accept(stream)

@@ -49,6 +49,8 @@ class Link:
         self.on_closed: list[Callable[[], None]] = []
         self.silent_ticks = 0
         """Silence is counted in ticks, and not in time, so that a stall of this process does not count."""
+        self.busy_ticks = 0
+        """How much of that silence had passed when the other node was last found alive, with a blocked event loop."""
         self.useless_ticks: int | None = None
         """For how long the other node has had no leader or has not served; None while it does."""
 
@@ -70,13 +72,17 @@ class Link:
 
     def received(self, message: bytes) -> None:
         """Handle a message. One that its handler cannot decode ends the link."""
-        self.silent_ticks = 0
+        self.silent_ticks = self.busy_ticks = 0
         if self.is_closed or not message:
             return
         try:
             self._on_message(self, message[0], message[1:])
         except (ValueError, msgspec.DecodeError) as error:
             self.close(f"a message of topic {message[0]} is invalid: {error}")
+
+    def note_busy(self) -> None:
+        """Record that the other node is alive, but too busy to send."""
+        self.busy_ticks = self.silent_ticks
 
     def ended(self, reason: str) -> None:
         """Handle the end of the stream."""

@@ -35,6 +35,11 @@ from replication.wiring import unconnected
 PING_TICKS: Final = 10
 PATIENCE_TICKS: Final = 30
 """How long a dialed node may be silent, or of no use, before another one is tried."""
+OVERDUE_TICKS: Final = 15
+"""A dialed node reports once a second. After this much silence it is probed."""
+BUSY_TICKS_MAX: Final = 100
+"""So much silence is excused while its event loop is blocked, as by a very long reply. Its own shard waits as long, and
+another node would block on the same command (replication/busy_peers)."""
 INBOUND_PATIENCE_TICKS: Final = 300
 """Longer, because the pings of a dialer wait behind a large parcel."""
 PAUSE_TICKS_MAX: Final = 10
@@ -214,7 +219,10 @@ class Links:
             link.silent_ticks += 1
             if link.useless_ticks is not None:
                 link.useless_ticks += 1
-            if link.silent_ticks > (INBOUND_PATIENCE_TICKS if link.is_inbound and link.is_open else PATIENCE_TICKS):
+            if link.is_open and not link.is_inbound and link.silent_ticks > OVERDUE_TICKS:
+                link.stream.probe(link.note_busy)
+            patience_ticks = INBOUND_PATIENCE_TICKS if link.is_inbound and link.is_open else PATIENCE_TICKS
+            if link.silent_ticks > patience_ticks + min(link.busy_ticks, BUSY_TICKS_MAX):
                 link.close("no answer")
             elif (link.useless_ticks or 0) > PATIENCE_TICKS:
                 link.close(f"{link.name} has no leader, or does not serve")

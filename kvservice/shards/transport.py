@@ -5,6 +5,7 @@ A stream delivers whole messages in order. Nothing is lost except by its end.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Protocol
 
 
@@ -17,6 +18,9 @@ class Stream(Protocol):
 
     def send(self, message: bytes) -> None:
         """Queue a message, also before the stream is connected."""
+
+    def probe(self, on_busy: Callable[[], None]) -> None:
+        """Find out why a dialed node is silent, and call back repeatedly while its event loop is blocked."""
 
     def close(self) -> None:
         """End the stream. Queued messages may be dropped, and the receiver is not called again."""

@@ -93,6 +93,9 @@ class End:
         if self.is_open and self.other is not None:
             self.carry(self.other.receives, message)
 
+    def probe(self, on_busy: Callable[[], None]) -> None:
+        """Do nothing: a simulated process that is paused answers no ping either."""
+
     def close(self) -> None:
         """End the stream. The other side learns that after the messages that are on their way."""
         if self.is_open:

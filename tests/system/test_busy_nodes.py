@@ -1,13 +1,17 @@
-"""One command that holds the event loop for longer than an election timeout deposes no leader."""
+"""One command that holds the event loop for longer than an election timeout deposes no leader, and ends no link."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
+import redis
 
 from tests.harness.certificates import authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.shard_processes import ShardProcesses
 
 # SORT is held up for the same time on every machine. A call through PyDLL keeps the interpreter lock, as a sort does.
 SLOW_SORT = """
@@ -50,3 +54,23 @@ def test_command_that_blocks_event_loop_causes_no_leader_change(
     cluster.until_all_applied()
     assert cluster.leader().status().term == term
     assert [entry for entry in leader.client().slowlog_get() if entry["command"] == line.encode()]
+
+
+def test_command_that_blocks_event_loop_of_another_shard_is_answered(tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(SLOW_SORT)
+    with ShardProcesses(tmp_path, 2) as shards:
+        owner, key = shards[1]["n1"], shards.key_on(1)
+        owner.kill()
+        owner.environment["PYTHONPATH"] = f"{tmp_path}:{owner.code}"
+        owner.start()
+        shards[1].until_settled()
+        client = shards[0]["n1"].client()
+
+        def is_linked() -> bool:
+            with suppress(redis.ResponseError):
+                return client.exists(key) == 0
+            return False
+
+        shards[0].until(is_linked, "the link to the restarted shard")
+        client.rpush(key, 2, 1)
+        assert client.sort(key, store=key) == 2

@@ -32,6 +32,10 @@ class End:
         if self.other is not None and self.address not in self.network.silent:
             self.network.in_flight.append(lambda: self.other.is_closed or self.other.receiver.received(message))
 
+    def probe(self, on_busy: Callable[[], None]) -> None:
+        if self.address in self.network.busy:
+            self.network.in_flight.append(on_busy)
+
     def close(self) -> None:
         self.is_closed = True
         if self.other is not None:
@@ -87,6 +91,8 @@ class Network:
         self.in_flight: deque[Callable[[], object]] = deque()
         self.silent: set[str] = set()
         """The streams that were dialed to these addresses carry nothing."""
+        self.busy: set[str] = set()
+        """The silent addresses that answer a probe."""
         self.dialed: list[str] = []
         self.home = self.add(0, "home", "a:1", **settings_of_home)
 

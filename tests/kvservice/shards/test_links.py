@@ -86,6 +86,19 @@ def test_request_to_other_shard_reports_whether_it_was_never_sent_or_may_have_be
     assert one.ask(b"GET", b"k", shard=0) == b"v"
 
 
+@pytest.mark.parametrize(("busy_s", "open_s"), [(6, 2), (12, 0)], ids=["dies", "hangs"])
+def test_link_waits_for_a_busy_node_but_not_for_ever(network: Network, busy_s: int, open_s: int) -> None:
+    link = network.home.shards.links.to(2)
+    network.silent, network.busy = {"c:1"}, {"c:1"}
+    network.run(busy_s - 0.5)
+    if open_s:
+        network.busy.clear()
+    network.run(open_s)
+    assert link.is_open
+    network.run(2)
+    assert link.is_closed
+
+
 @pytest.mark.parametrize("fault", ["no leader", "no service"])
 def test_connection_between_shards_is_closed_if_remote_node_is_leaderless_or_draining(
     network: Network, fault: str
