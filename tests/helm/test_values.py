@@ -67,6 +67,7 @@ def refusal(helm: str, *options: str) -> str:
         ("settings.cluster_enabled=auto", ("Set settings.cluster_enabled=no", "first set it to yes")),
         ("settings.cluster_enabled=Auto", ("Set settings.cluster_enabled=no",)),
         ("settings.shard_waits_at_start=false", ("has been removed", "redan ctl shard serve")),
+        ("settings.shard_waits_at_start=true", ("--reset-then-reuse-values --set settings.shard_waits_at_start=null",)),
         ("service.respPort=6390", ("service.respPort and service.clusterPort", "another port")),
         ("settings.databases=0", ("databases", "1")),
         ("persistence.retention.whenScaled=Keep", ("whenScaled", "Retain")),

@@ -4,7 +4,7 @@
 {{- fail "settings.cluster_enabled=auto no longer exists. Set settings.cluster_enabled=no if your programs use ordinary Redis clients. If they use Redis Cluster clients, first set it to yes with the chart that is installed; after the upgrade, they can move to service.clusterPort" -}}
 {{- end -}}
 {{- if hasKey (.Values.settings | default dict) "shard_waits_at_start" -}}
-{{- fail "settings.shard_waits_at_start has been removed. Leave it out (with --reuse-values, set it to null), and run `redan ctl shard serve` when a shard must serve without the others" -}}
+{{- fail "settings.shard_waits_at_start has been removed. Leave it out of your values. --reuse-values keeps it even if it is set to null, so upgrade once with `--reset-then-reuse-values --set settings.shard_waits_at_start=null` instead. Run `redan ctl shard serve` when a shard must serve without the others" -}}
 {{- end -}}
 # Written by the chart from its value "settings".
 {{- range $name, $value := include "redan.override" (list (include "redan.memoryBounds" . | fromYaml) .Values.settings) | fromYaml }}
