@@ -48,7 +48,9 @@ def run_with(host, code, *arguments, first=""):
 
 
 @pytest.mark.parametrize("markers", ["not slow", pytest.param("slow", marks=pytest.mark.nightly)])
-def test_tests_of_the_engine_pass_with_the_lua_of_lupa(host, markers):
+def test_tests_of_the_engine_pass_with_the_lua_of_lupa(host, markers, monkeypatch):
+    # The inner run skips the tests that need the system's Lua, this one among them.
+    monkeypatch.delenv("TEST_NO_SKIPS", raising=False)
     arguments = ["-p", "no:cacheprovider", "-m", markers, str(Path(__file__).parent)]
     result = run_with(host, "import pytest; sys.exit(pytest.main(sys.argv[2:]))", *arguments)
     assert result.returncode == 0, result.stdout + result.stderr
