@@ -193,6 +193,7 @@ class TransactionAborted(RequestError):
     @classmethod
     def because_of(cls, error: RedanError) -> TransactionAborted:
         """Return Redis's error for an EXEC that is itself refused."""
+        forget_frames(error)
         return cls(f"Transaction discarded because of: {error.line.removeprefix('ERR ')}")
 
 

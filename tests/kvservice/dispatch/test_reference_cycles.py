@@ -41,6 +41,12 @@ def test_long_write_that_failed_before_it_was_proposed_is_freed_without_garbage_
     assert left_in_cycles(Leader(), [[command]]) == set()
 
 
+@pytest.mark.parametrize("route", [Leader, Follower])
+def test_transaction_that_is_refused_at_its_exec_is_freed_without_garbage_collection(route: type[Route]) -> None:
+    too_long = [b"SETRANGE", b"k", b"%d" % (1 << 29), b"x"]
+    assert left_in_cycles(route(), [[[b"MULTI"], too_long, [b"EXEC"]]]) == set()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("route", [Leader, Follower, FollowerWithBatches, Relay])
 def test_every_command_is_freed_without_garbage_collection_alone_and_in_a_transaction_or_script(
