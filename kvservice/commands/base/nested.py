@@ -21,6 +21,8 @@ from kvservice.state_machine.context import Context
 from replication.feature_level import OLDEST_LEVEL
 
 ANY_LENGTH: Final = 1 << 60
+TAKE_VALUE_ALONG: Final = ("copy", "rename", "renamenx")
+"""The commands that put the value of their first key at their second one."""
 
 Cut = Callable[[Args], list[Args]]
 """Returns the commands that a wrapper contains."""
@@ -115,6 +117,10 @@ class Inside:
         for command in commands:
             spec = find(command)
             if not spec.is_write:
+                continue
+            if spec.name in TAKE_VALUE_ALONG and len(command) > 2:
+                # If it fails, the destination keeps its own value.
+                lengths[command[2]] = max(map(length_by_then, command[1:3]))
                 continue
             sent = max(map(len, command))
             for key in spec.keys_of(command):

@@ -187,7 +187,7 @@ def check_bitop(args: Args, length_of: Callable[[bytes], int], _bytes_max: int) 
 
 
 def _size_of_result(args: Args, size_of: SizeOf) -> dict[bytes, int]:
-    return {args[2]: max(map(size_of, set(args[3:])))}
+    return {args[2]: max(map(size_of.copied, set(args[3:])))}
 
 
 @command(

@@ -9,7 +9,6 @@ Leaves to the caller: the order of a session's commands (dispatch/connections).
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
@@ -21,7 +20,7 @@ from kvservice.dispatch.admission.replica_redirects import redirect_to_master
 from kvservice.dispatch.admission.rules import (
     ANSWERED,
     answered,
-    length_of,
+    lengths_for,
     missing_database,
     ping_of_subscriber,
     refusal,
@@ -216,7 +215,7 @@ class Admitter:
         try:
             # A queued command runs at EXEC, when the value may have another length.
             if spec.check_growth is not None and not is_queued:
-                length = partial(length_of, self._machine, self._runner.wall_clock_ms(), db)
+                length = lengths_for(self._machine, self._runner.wall_clock_ms(), db, spec, args)
                 spec.check_growth(args, length, self._reserved_memory.string_bytes_max)
             if spec.deny_oom and self._status.is_room_limited:
                 return self._room.refusal([args])

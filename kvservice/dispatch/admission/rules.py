@@ -9,7 +9,8 @@ Reference: Redis ``server.c``, processCommand.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import cache, partial
 from typing import Final
 
 from kvservice.commands.base.lookup import raw_of
@@ -38,7 +39,18 @@ def answered(reply: Reply) -> Args:
     return [reply]  # type: ignore[list-item]
 
 
-def length_of(machine: Machine, now_ms: int, db: int, key: bytes) -> int:
+def lengths_for(machine: Machine, now_ms: int, db: int, spec: CommandSpec, args: Args) -> Callable[[bytes], int]:
+    """Return what tells the lengths of a write's strings. For a transaction that leaves ``db``, any database counts."""
+    if spec.inside is None or not machine.table.may_have(spec.inside(args), _changes_database):
+        return partial(_length_of, machine, now_ms, db)
+    return cache(lambda key: max([_length_of(machine, now_ms, each, key) for each in range(len(machine.databases))]))
+
+
+def _changes_database(spec: CommandSpec) -> bool:
+    return spec.name in ("select", "swapdb")
+
+
+def _length_of(machine: Machine, now_ms: int, db: int, key: bytes) -> int:
     """Return the length of the string at a key in the applied state; 0 if there is none."""
     machine.begin_read(now_ms)
     try:

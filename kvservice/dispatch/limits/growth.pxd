@@ -14,6 +14,8 @@ cdef class PredictedSizes(StoredSizes):
     cdef public bint are_databases_mixed, has_looked_inside
     cdef list _layers
     cdef object _added_bytes
+    cdef dict _largest
+    cdef set _moved, _filled
 
     @cython.locals(sizes=dict)
     cdef _size_in(self, db, key)

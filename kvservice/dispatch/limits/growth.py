@@ -84,6 +84,12 @@ class PredictedSizes(StoredSizes):
         self.has_looked_inside = False
         self._layers = [self.own, *in_flight]
         self._added_bytes = 0
+        self._largest: dict[bytes, int] = {}
+        """The earlier sizes of the keys that a command shrinks, if it succeeds."""
+        self._moved: set[Place] = set()
+        """The keys that MOVE may have emptied, and that are not filled again yet."""
+        self._filled: set[Place] | None = None
+        """The keys that were filled since the last SWAPDB, which may have emptied all others."""
 
     def __call__(self, key: bytes, /) -> int:
         """Return about how many bytes the value at a key will take."""
@@ -97,6 +103,10 @@ class PredictedSizes(StoredSizes):
             if place in sizes:
                 return sizes[place]
         return _stored_bytes(db, key)
+
+    def copied(self, key: bytes, /) -> int:
+        """Return about how many bytes its elements take in another collection, even if an earlier write fails."""
+        return max(super().copied(key), _stored_bytes(self.db, key), self._largest.get(key, 0))
 
     def stored(self, key: bytes, /) -> Value | None:
         """Return the value that a key has now."""
@@ -117,12 +127,33 @@ class PredictedSizes(StoredSizes):
         """Note the sizes that a command gives to keys, and return what that adds."""
         db, more = self.db, 0
         for key, size in sizes.items():
-            more += size - self._size_in(db, key)
+            before = self._size_in(db, key)
+            if size < before:
+                self._largest[key] = max(before, self._largest.get(key, 0))
+            more += size - before
             self.own[db.index, key] = size
         if more <= 0:
             return 0
         self._added_bytes += more
         return more
+
+    def mix(self, spec: CommandSpec, args: Args) -> None:
+        """Note a command that takes keys to another database."""
+        self.are_databases_mixed = True
+        if spec.name == "move":
+            self._moved.add((self.db.index, args[1]))
+        elif spec.name == "swapdb":
+            self._filled = set()
+
+    def refill(self, sizes: dict[bytes, int]) -> bool:
+        """Note that a command fills keys; return whether the old value of one may live on in another database."""
+        places = {(self.db.index, key) for key in sizes}
+        has_left = not self._moved.isdisjoint(places)
+        self._moved -= places
+        if self._filled is not None:
+            has_left |= not places <= self._filled
+            self._filled |= places
+        return has_left
 
 
 class GrowthCheck:
@@ -181,15 +212,15 @@ def estimate_growth(sizes: PredictedSizes, commands: Sequence[tuple[CommandSpec,
                 # A command with wrong arguments fails when it runs, and adds nothing.
                 after = {}
             more = sizes.resize(after)
-            if mixes_databases:
-                more = sum(after.values())  # The key of that name in this database stays.
+            if mixes_databases or (sizes.are_databases_mixed and sizes.refill(after)):
+                more = sum(after.values())  # The old value of that name stays, in one database or another.
             if more:
                 added += more
                 largest = max(largest, more)
                 to_string = max(to_string, more if grows_string(spec) else 0)
             is_uncertain |= spec.deny_oom and sizes.has_looked_inside
         if mixes_databases:
-            sizes.are_databases_mixed = True
+            sizes.mix(spec, args)
     # Most writes in flight are not recorded. They may enlarge what is copied, or change the elements that were read.
     return Growth(sizes.own, added, largest, copies, to_string, is_uncertain or copies > 1)
 

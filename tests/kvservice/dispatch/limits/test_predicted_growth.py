@@ -7,6 +7,7 @@ from functools import cache
 
 import pytest
 
+from kvservice.commands.base.arguments import TOO_LONG
 from kvservice.commands.generic.dump import payload_of
 from kvservice.commands.internal import importing
 from kvservice.commands.scripting import functions
@@ -154,6 +155,51 @@ def test_copies_of_data_that_their_transaction_has_moved_are_counted(before):
     node = IndexedNode([b"RPUSH", b"big", b"v" * MB], **SMALL_NODE)
     copies = [f"SORT big BY nosort STORE k{number}" for number in range(40)]
     assert "OOM these commands would add" in node.say("MULTI", *before, *copies, "EXEC")
+
+
+@pytest.mark.parametrize("away", ["MOVE k {}", "SWAPDB 0 {}"])
+@pytest.mark.parametrize("write", ["BITOP NOT k big", "COPY big k", f"SETRANGE k {MB} x"])
+def test_key_that_its_transaction_fills_again_after_it_has_left_the_database_is_counted_each_time(write, away):
+    node = IndexedNode([b"SET", b"big", b"v" * MB], **SMALL_NODE)
+    rounds = [line for db in range(1, 16) for line in (write, away.format(db))]
+    assert "OOM these commands would add" in node.say("MULTI", *rounds, "EXEC")
+
+
+@pytest.mark.parametrize("away", ["MOVE big 1", "MOVE other 1", "SWAPDB 0 1"])
+def test_small_writes_behind_a_move_are_not_each_counted_at_the_size_of_their_key(away):
+    node = IndexedNode([b"SET", b"big", b"v" * MB], **SMALL_NODE)
+    assert len(node.say("MULTI", away, *[f"SETBIT big {bit} 1" for bit in range(40)], "EXEC")) == 41
+
+
+@pytest.mark.parametrize("copy", ["BITOP NOT k{} big", "COPY big k{}"])
+@pytest.mark.parametrize(
+    "before",
+    [["RENAMENX big small"], ["RENAME missing big"], ["COPY small big"], ["RENAME big new", "RENAMENX new small"]],
+    ids=" ".join,
+)
+def test_copies_of_data_that_a_failing_command_leaves_in_place_are_counted(before, copy):
+    node = IndexedNode([b"SET", b"big", b"v" * MB], "SET small v", **SMALL_NODE)
+    copies = [copy.format(number).replace("big", "new" if len(before) > 1 else "big") for number in range(40)]
+    assert "OOM these commands would add" in node.say("MULTI", *before, *copies, "EXEC")
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        ["RENAME k new"],
+        ["RENAMENX k new"],
+        ["COPY k new"],
+        ["SELECT 1"],
+        ["SWAPDB 0 1"],
+        ["SELECT 1", "MOVE new 0", "SELECT 0"],
+    ],
+    ids=" ".join,
+)
+def test_transaction_cannot_grow_a_string_beyond_the_limit_under_another_name_or_in_another_database(before):
+    writes = ["SETRANGE k 1019 x", "SELECT 1", "SETRANGE new 1019 x", "SELECT 0"]
+    node = IndexedNode(*writes, value_bytes_max=1024, key_bytes_max=100)
+    assert TOO_LONG in node.say("MULTI", *before, "APPEND new 12345", "EXEC")
+    assert node.say("MULTI", *before, "APPEND new 1234", "EXEC")[-1] == 1024
 
 
 def test_copies_of_data_that_a_pending_write_moves_are_counted():
