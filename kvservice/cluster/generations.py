@@ -5,10 +5,13 @@ other's last generation. A start jumps to the wall clock, and the directory stor
 member remembers a generation in such a range, or a later one than the directory has, the directory has been put back
 from a copy. The node may then have forgotten entries and votes, so it begins a quarantine, as after a lost disk.
 
+A change of the voters raises the generation too, and that one is announced at once. Copies from before the change
+could otherwise elect a leader among the former voters, beside the cluster's own.
+
 Guarantees: a generation is durable before any member learns of it, so no crash looks like a copy. A running node
 announces the generation before its present one, so copies of all members from within RENEW_SECONDS do not accuse each
-other. A member refuses a node that has forgotten a generation, and keeps that one, until the quarantine is durable.
-Members of 0.6.0 remember nothing and skip nothing.
+other, unless the voters have changed. A member refuses a node that has forgotten a generation, and keeps that one,
+until the quarantine is durable. Members of 0.6.0 remember nothing and skip nothing.
 Leaves to the caller: exchanging the greetings before any Raft message. A copy cannot be detected if no member that the
 node reaches has seen a later generation.
 """
@@ -61,6 +64,9 @@ class GenerationCheck:
         self._peers = dict(directory.meta.peer_generations)
         self._renew_at_s = scheduler.now() + RENEW_SECONDS
         self._is_renewal_due = False
+        self._voters = node.configuration.voters
+        self._announcements: list[Callable[[], None]] = []
+        """One for each change of the voters that has no generation yet."""
         self._forgotten = 0
         """The latest generation that this directory has forgotten, until the quarantine for that is durable."""
         self._is_writing = False
@@ -98,6 +104,13 @@ class GenerationCheck:
             self._renew_at_s, self._is_renewal_due = now_s + RENEW_SECONDS, True
             self._begin_writing()
 
+    def renew_if_voters_changed(self, announce: Callable[[], None]) -> None:
+        """Raise the generation, so that a copy with other voters is old. ``announce`` has to send ``announced``."""
+        if (voters := self._node.configuration.voters) != self._voters:
+            self._voters = voters
+            self._announcements.append(announce)
+            self._begin_writing()
+
     def _begin_writing(self) -> None:
         if not self._is_writing:
             self._is_writing = True
@@ -105,7 +118,10 @@ class GenerationCheck:
 
     async def _write_changes(self) -> None:
         while not self._node.is_stopped and (
-            self._forgotten or self._is_renewal_due or self._peers != self._directory.meta.peer_generations
+            self._forgotten
+            or self._announcements
+            or self._is_renewal_due
+            or self._peers != self._directory.meta.peer_generations
         ):
             try:
                 await self._write_one()
@@ -125,6 +141,10 @@ class GenerationCheck:
             await scheduler.in_thread(directory.take_over_generations, forgotten)
             if self._forgotten == forgotten:
                 self._forgotten = 0
+        elif self._announcements:
+            await scheduler.in_thread(directory.renew_generation)
+            self.announced = directory.meta.incarnation
+            self._announcements.pop()()
         elif self._is_renewal_due:
             generation = directory.meta.incarnation
             await scheduler.in_thread(directory.renew_generation)

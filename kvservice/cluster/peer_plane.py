@@ -11,6 +11,7 @@ Leaves to the caller: choosing how to enter a cluster (cluster/bootstrap), and p
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Final
@@ -19,7 +20,7 @@ import grpc
 
 from kvservice.cluster.addresses import ClientPorts, can_be_dialed, own_addresses
 from kvservice.cluster.admin import Administration
-from kvservice.cluster.bootstrap import ASK_SECONDS, Newcomer, answer_of
+from kvservice.cluster.bootstrap import ASK_SECONDS, Answer, Newcomer, answer_of
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.errors import NotTheLeader
 from kvservice.cluster.founding import Claim
@@ -418,6 +419,17 @@ class PeerPlane:
             if is_late and has_leader and members.name not in answer.configuration.members:
                 return True
         return False
+
+    async def ask_leader(self, name: str) -> Answer | None:
+        """Return what a peer says of itself, if it answers and leads. It may be in no configuration known here."""
+        introduction = self.peers.introductions.get(name)
+        addresses = {self._members.configuration.addresses.get(name), introduction and introduction.peer_address}
+        for address in filter(None, addresses):
+            with suppress(TimeoutError, ValueError):
+                response = await self.peers.ask_member(name, address, ASK_SECONDS)
+                if response is not None and response.leader == name:
+                    return answer_of(response)
+        return None
 
     # -- events --------------------------------------------------------------------------------------------------------
 

@@ -130,6 +130,62 @@ def test_latest_copy_that_starts_last_takes_the_data_of_the_majority(elections: 
         assert [(node.data_dir / "damaged").exists() for node in (n1, n2, n3)] == [False, False, True]
 
 
+def grow_and_put_back_the_sole_voter(cluster: ClusterProcesses) -> list[ClusterNode]:
+    """Leave three stopped voters, of which the first is a copy from when the second was its learner."""
+    n1 = cluster["n1"]
+    store(n1.client(), "before", "growth")
+    n2 = cluster.joining("n2").start()
+    take_copy(n1)
+    n3 = cluster.joining("n3").start()
+    copied = read_meta(copy_of(n1), RealDisk()).incarnation
+
+    def has_grown(node: ClusterNode) -> bool:
+        is_stored = read_meta(node.data_dir, RealDisk()).peer_generations.get("n1", 0) > copied
+        return is_stored and node.has_said("members_changed", voters="n1, n2, n3", outgoing="")
+
+    cluster.until(lambda: has_grown(n2) and has_grown(n3), "three voters")
+    store(n1.client(), "after", "growth")
+    cluster.until_all_applied()
+    cluster.kill_all()
+    put_back(n1)
+    return [n1, n2, n3]
+
+
+def until_each_has_both_writes(*nodes: ClusterNode) -> None:
+    for node in nodes:
+        node.wait_until_ready()
+        read = partial(node.client().mget, "before", "after")
+        assert until(read, f"{node.name} to serve", ignoring=REDIS_ERRORS) == [b"growth"] * 2
+
+
+def test_copy_of_the_former_sole_voter_takes_the_data_of_the_grown_cluster(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 1) as cluster:
+        n1, n2, n3 = grow_and_put_back_the_sole_voter(cluster)
+        n1.start()
+        n2.launch()
+        n1.wait_for_events("old_copy_found")
+        n3.launch()
+        n1.wait_for_events("quarantine_ended")
+        until_each_has_both_writes(n1, n2, n3)
+        assert [(node.data_dir / "damaged").exists() for node in (n1, n2, n3)] == [True, False, False]
+
+
+def test_unrecognized_copy_of_the_former_sole_voter_overrules_nobody(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 1) as cluster:
+        n1, n2, n3 = grow_and_put_back_the_sole_voter(cluster)
+        for node in (n2, n3):
+            write_meta(node.data_dir, RealDisk(), read_meta(node.data_dir, RealDisk())._replace(peer_generations={}))
+        n1.start()
+        n2.launch()
+        n2.wait_for_events("log_contradicted")
+        n2.wait_for_events("cut_off")
+        n3.launch()
+        n1.wait_for_events("log_contradicted")
+        n1.wait_for_events("cut_off")
+        until_each_has_both_writes(n2, n3)
+        assert not any((node.data_dir / "damaged").exists() for node in (n1, n2, n3))
+
+
 def test_majority_of_old_copies_names_recover_which_keeps_the_latest_data(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
         n1, n2, n3 = cluster.nodes.values()

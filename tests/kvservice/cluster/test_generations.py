@@ -55,6 +55,21 @@ async def test_copy_of_a_running_member_is_old_after_two_renewals(renewals, is_o
     assert one.node.begin_quarantine.called is is_old
 
 
+@pytest.mark.parametrize("is_changed", [False, True])
+async def test_copy_is_old_as_soon_as_the_voters_have_changed(is_changed) -> None:
+    one, other = Member("n1"), Member("n2")
+    copy = one.disk.copy()
+    if is_changed:
+        one.node.configuration.voters = ("n1", "n2")
+    one.check.renew_if_voters_changed(lambda: other.check.remember("n1", one.check.announced))
+    await asyncio.gather(*one.tasks)
+    await asyncio.gather(*other.tasks)
+    one.disk.put_back(copy)
+    one.start(5000)
+    await other.greet(one)
+    assert one.node.begin_quarantine.called is is_changed
+
+
 @pytest.mark.parametrize("clock", [1500, 3000], ids=["clock behind", "clock right"])
 async def test_old_copy_is_refused_until_its_quarantine_is_durable(clock) -> None:
     one, other = Member("n1"), Member("n2")

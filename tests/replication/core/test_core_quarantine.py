@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 
 from replication.core.log import RaftLog
-from replication.core.membership import Configuration
+from replication.core.membership import Configuration, encode
 from replication.core.messages import (
     AppendEntries,
     AppendPiece,
     AppendReply,
+    Entry,
+    EntryKind,
     HardState,
     Heartbeat,
     HeartbeatReply,
@@ -180,7 +182,7 @@ def test_leader_that_contradicts_a_committed_entry_is_neither_followed_nor_answe
 
 
 @pytest.mark.parametrize(("terms", "commit_index", "proof_index"), [([3], 1, 2), ([2, 3], 2, 3), ([2], 7, 8)])
-def test_node_is_overruled_only_once_its_rival_has_committed_an_entry_of_its_term(
+def test_rival_has_a_majority_only_once_it_has_committed_an_entry_of_its_term(
     terms: list[int], commit_index: int, proof_index: int
 ) -> None:
     raft = node(terms=[1, 1, 1], committed=3)
@@ -189,6 +191,56 @@ def test_node_is_overruled_only_once_its_rival_has_committed_an_entry_of_its_ter
     assert not raft.rival.has_majority
     raft.step("n2", Heartbeat(3, 0, 0, leader_commit=proof_index))
     assert raft.rival.has_majority
+
+
+def with_rival(commit_index: int = 2) -> Raft:
+    """Return a node whose rival n2 has put an entry of term 3 at index 2."""
+    raft = node(terms=[1, 1, 1], committed=3)
+    raft.step("n2", AppendEntries(3, 1, 1, commit_index, entries([3], 2), 0))
+    return raft
+
+
+@pytest.mark.parametrize("is_quarantined", [False, True])
+@pytest.mark.parametrize(
+    "theirs",
+    [
+        Configuration(("n2",), learners=("n1", "n3")),
+        Configuration(("n2", "n3", "n4")),
+        Configuration(MEMBERS.voters, outgoing=("n2",)),
+    ],
+)
+def test_rival_with_other_voters_does_not_overrule_and_does_not_stop_elections(theirs, is_quarantined) -> None:
+    raft = with_rival()
+    raft.is_quarantined = is_quarantined
+    raft.judge_rival(3, theirs)
+    assert not raft.rival.has_overruled
+    raft.campaign()
+    assert raft.role is (Role.FOLLOWER if is_quarantined else Role.CANDIDATE)
+
+
+@pytest.mark.parametrize("is_quarantined", [False, True])
+def test_rival_with_more_voters_stops_elections_and_overrules_only_a_quarantined_node(is_quarantined) -> None:
+    raft = with_rival()
+    raft.is_quarantined = is_quarantined
+    raft.judge_rival(3, Configuration((*MEMBERS.voters, "n4")))
+    raft.campaign()
+    assert (raft.rival.has_overruled, raft.role) == (is_quarantined, Role.FOLLOWER)
+
+
+@pytest.mark.parametrize(("term", "commit_index", "has_overruled"), [(3, 2, True), (3, 1, False), (4, 2, False)])
+def test_rival_with_the_same_voters_overrules_if_it_has_committed_in_that_term(term, commit_index, has_overruled):
+    raft = with_rival(commit_index)
+    raft.judge_rival(term, MEMBERS._replace(learners=("n4",)))
+    assert raft.rival.has_overruled is has_overruled
+
+
+def test_node_with_an_unapplied_membership_change_is_not_overruled() -> None:
+    raft = node(terms=[1, 1, 1], committed=3)
+    grown = encode(Configuration((*MEMBERS.voters, "n4")))
+    raft.step("n3", AppendEntries(1, 3, 1, 4, [Entry(1, 4, EntryKind.CONFIGURATION, STAMP_MS, grown)], 0))
+    raft.step("n2", AppendEntries(3, 1, 1, 2, entries([3], 2), 0))
+    raft.judge_rival(3, MEMBERS)
+    assert (raft.rival.has_majority, raft.rival.has_overruled) == (True, False)
 
 
 def test_piece_of_a_rivals_append_is_not_answered() -> None:
