@@ -171,11 +171,12 @@ def test_leader_that_learns_of_its_own_loss_steps_down_and_does_not_campaign() -
         InstallSnapshot(3, 2, 2, MEMBERS),
     ],
 )
-def test_leader_that_contradicts_a_committed_entry_is_neither_followed_nor_answered(message) -> None:
+def test_leader_that_contradicts_a_committed_entry_is_neither_followed_nor_acknowledged(message) -> None:
     raft = node(terms=[1, 1, 1, 2], committed=4)
     raft.step("n2", message)
-    raft.step("n2", Heartbeat(3, 0, 1))
     assert turn(raft) == []
+    raft.step("n2", Heartbeat(3, 0, 1))
+    assert all(reply.lost and not reply.success for _, reply in turn(raft))
     assert (raft.leader, raft.rival.name, raft.rival.has_majority) == (None, "n2", False)
     raft.step("n3", AppendEntries(4, 4, 2, 4, [], 0))
     assert (raft.leader, raft.rival) == ("n3", None)
@@ -191,6 +192,22 @@ def test_rival_has_a_majority_only_once_it_has_committed_an_entry_of_its_term(
     assert not raft.rival.has_majority
     raft.step("n2", Heartbeat(3, 0, 0, leader_commit=proof_index))
     assert raft.rival.has_majority
+
+
+def test_idle_rival_that_has_named_no_entry_of_its_term_is_made_to_commit_one() -> None:
+    leader = established(node(terms=[1, 2, 2, 2]))
+    raft = node("n3", terms=[1, 1, 1], committed=3)
+    raft.step("n1", AppendEntries(3, 1, 1, leader.log.committed, entries([2], 2), 0))
+    for _ in range(3 * PLAIN.heartbeat_ticks):
+        leader.tick()
+        sent = turn(leader)
+        acknowledge(leader, sent, ["n2"])
+        for peer, message in sent:
+            if peer == "n3":
+                raft.step("n1", message)
+        for _, message in turn(raft):
+            leader.step("n3", message)
+    assert (raft.rival.has_majority, leader.log.last_index) == (True, 6)
 
 
 def with_rival(commit_index: int = 2) -> Raft:
@@ -241,6 +258,12 @@ def test_node_with_an_unapplied_membership_change_is_not_overruled() -> None:
     raft.step("n2", AppendEntries(3, 1, 1, 2, entries([3], 2), 0))
     raft.judge_rival(3, MEMBERS)
     assert (raft.rival.has_majority, raft.rival.has_overruled) == (True, False)
+
+
+def test_rival_that_has_named_an_entry_of_its_term_is_not_kept_leading_by_answers() -> None:
+    raft = with_rival(commit_index=1)
+    raft.step("n2", Heartbeat(3, 0, 1, leader_commit=1))
+    assert turn(raft) == []
 
 
 def test_piece_of_a_rivals_append_is_not_answered() -> None:
