@@ -127,16 +127,21 @@ def run(config: Config, redis_paths: Sequence[Path] = ()) -> int:
         lambda: config.shutdown_delay_seconds + config.shutdown_timeout_seconds + STOP_SECONDS, EXIT_STORAGE
     )
 
-    async def serve(is_overruled: bool) -> int:
+    async def serve(server: Server, is_overruled: bool) -> int:
         with deadline.started_by_signals():
-            return await Server(config, deadline.start, redis_paths).serve(is_overruled=is_overruled)
+            return await server.serve(is_overruled=is_overruled)
 
     try:
         is_overruled = False
         for _ in range(STARTS_MAX):
+            server = Server(config, deadline.start, redis_paths)
             try:
-                return uvloop.run(serve(is_overruled), loop_factory=EventLoop)
+                return uvloop.run(serve(server, is_overruled), loop_factory=EventLoop)
             except StartsAgain as stop:
+                # The signal may have come while the keys were freed, or while the event loop waited for its threads.
+                if server.is_told_to_stop:
+                    log.info(Event.NODE_STOPPED, exit_code=EXIT_CLEAN)
+                    return EXIT_CLEAN
                 is_overruled = stop.is_overruled
         return EXIT_FAILURE
     except StorageError as error:
@@ -169,6 +174,7 @@ class Server:
         self._start_deadline = start_deadline
         self.disk = RealDisk(SPARE_FILES)
         self.is_started = False
+        self.is_told_to_stop = False
         self._exit_code = EXIT_CLEAN
         self._is_draining = False
         self._is_announced = False
@@ -184,7 +190,7 @@ class Server:
         watch_loop(self.loop, self._broken, lambda: self.connections.fail_node_commands())
         systemd.start_watchdog(self.loop)
         for number in STOP_SIGNALS:
-            self.loop.add_signal_handler(number, self._stop.set)
+            self.loop.add_signal_handler(number, self._stop_as_told)
         log.info(Event.NODE_STARTING, pid=os.getpid(), data_dir=str(self.config.data_dir))
         if not libraries.HAS_HTTP2:
             log.warning(Event.USING_GRPC_AIO, reason=libraries.PROBLEM, advice=libraries.REMEDY)
@@ -223,7 +229,8 @@ class Server:
 
     @property
     def _starts_again(self) -> bool:
-        return (self.claims.late is not None or self.group.is_overruled) and self._disk_failure is None
+        has_wrong_data = self.claims.late is not None or self.group.is_overruled
+        return has_wrong_data and self._disk_failure is None and not self.is_told_to_stop
 
     # -- starting ------------------------------------------------------------------------------------------------------
 
@@ -496,6 +503,10 @@ class Server:
     def _shut_down(self) -> None:
         if not self.replica.this_node.must_save_at_shutdown:
             self._start_deadline()
+        self._stop_as_told()
+
+    def _stop_as_told(self) -> None:
+        self.is_told_to_stop = True
         self._stop.set()
 
     def _disk_failed(self, error: StorageError) -> None:

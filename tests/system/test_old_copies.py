@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import signal
 from functools import partial
 from pathlib import Path
 
@@ -128,6 +130,32 @@ def test_latest_copy_that_starts_last_takes_the_data_of_the_majority(elections: 
             read = partial(node.client().mget, "before", "between", "after")
             assert until(read, f"{node.name} to serve", ignoring=REDIS_ERRORS) == [b"copies", None, b"restore"]
         assert [(node.data_dir / "damaged").exists() for node in (n1, n2, n3)] == [False, False, True]
+
+
+def test_overruled_node_that_was_told_to_stop_does_not_start_again(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 3) as cluster:
+        n1, n2, n3 = cluster.nodes.values()
+        for node in (n1, n2):
+            take_copy(node)
+        for number in range(20):
+            store(n3.client(), "between", str(number))
+        cluster.kill_all()
+        for node in (n1, n2):
+            put_back(node)
+            node.launch()
+        cluster.wait_until_ready()
+        store(n1.client(), "after", "restore")
+        cluster.kill_all()
+        n3.add_options("--shutdown-delay-seconds", "300")
+        n3.launch()
+        n3.wait_for_events("cut_off")
+        os.kill(n3.pid, signal.SIGTERM)
+        n3.wait_for_events("drain_started")
+        n1.launch()
+        n2.launch()
+        assert n3.wait() == 0
+        assert n3.has_said("log_contradicted")
+        assert len(n3.wait_for_events("node_starting")) == 1
 
 
 def grow_and_put_back_the_sole_voter(cluster: ClusterProcesses) -> list[ClusterNode]:
