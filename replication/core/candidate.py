@@ -130,7 +130,7 @@ def become_candidate(raft: RaftState) -> None:
     The requests are sent only once the term and this node's own vote are durable. A node that forgot the term could
     campaign in it again with a shorter log, and win with the votes that were given to the longer one.
     """
-    raft.enter_term(raft.term + 1 + (0 if raft.is_sole_voter else raft.terms_to_skip), raft.name)
+    raft.enter_term(raft.term + 1 + raft.terms_to_skip, raft.name)
     raft.terms_to_skip = 0
     raft.role = Role.CANDIDATE
     raft.is_pre_vote = False

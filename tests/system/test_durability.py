@@ -147,7 +147,7 @@ def test_log_timestamps_and_terms_never_decrease_across_process_restarts(tmp_pat
     assert len(stamps) >= 5
     terms = [entry.term for entry in entries if entry.kind != "commit"]
     assert terms == sorted(terms)
-    assert max(terms) == 3, "each start is a term of its own"
+    assert len(set(terms) - {0}) == 3, "each start is a term of its own"
 
 
 class Writer(threading.Thread):

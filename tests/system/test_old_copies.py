@@ -159,7 +159,7 @@ def test_overruled_node_that_was_told_to_stop_does_not_start_again(tmp_path: Pat
 
 
 def grow_and_put_back_the_sole_voter(cluster: ClusterProcesses) -> list[ClusterNode]:
-    """Leave three stopped voters, of which the first is a copy from when the second was its learner."""
+    """Grow to three voters, kill the first, and put back its copy from when the second was its learner."""
     n1 = cluster["n1"]
     store(n1.client(), "before", "growth")
     n2 = cluster.joining("n2").start()
@@ -174,7 +174,7 @@ def grow_and_put_back_the_sole_voter(cluster: ClusterProcesses) -> list[ClusterN
     cluster.until(lambda: has_grown(n2) and has_grown(n3), "three voters")
     store(n1.client(), "after", "growth")
     cluster.until_all_applied()
-    cluster.kill_all()
+    n1.kill()
     put_back(n1)
     return [n1, n2, n3]
 
@@ -189,6 +189,7 @@ def until_each_has_both_writes(*nodes: ClusterNode) -> None:
 def test_copy_of_the_former_sole_voter_takes_the_data_of_the_grown_cluster(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
         n1, n2, n3 = grow_and_put_back_the_sole_voter(cluster)
+        cluster.kill_all()
         n1.start()
         n2.launch()
         n1.wait_for_events("old_copy_found")
@@ -198,9 +199,21 @@ def test_copy_of_the_former_sole_voter_takes_the_data_of_the_grown_cluster(tmp_p
         assert [(node.data_dir / "damaged").exists() for node in (n1, n2, n3)] == [True, False, False]
 
 
+def test_copy_of_the_former_sole_voter_does_not_lead_in_the_term_of_its_successor(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 1) as cluster:
+        n1, n2, n3 = grow_and_put_back_the_sole_voter(cluster)
+        term = cluster.leader().status().term
+        n1.launch()
+        n1.wait_for_events("quarantine_ended")
+        until_each_has_both_writes(n1, n2, n3)
+        assert not n1.has_said("leader_changed", leader="n1", term=term)
+        assert not any((node.data_dir / "damaged").exists() for node in (n2, n3))
+
+
 def test_unrecognized_copy_of_the_former_sole_voter_overrules_nobody(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 1) as cluster:
         n1, n2, n3 = grow_and_put_back_the_sole_voter(cluster)
+        cluster.kill_all()
         for node in (n2, n3):
             write_meta(node.data_dir, RealDisk(), read_meta(node.data_dir, RealDisk())._replace(peer_generations={}))
         n1.start()
