@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from kvservice.commands.base.arguments import integer
 from kvservice.commands.generic.dump import FOOTER_BYTES, dumped, payload_of, restored, version_of
 from kvservice.commands.streams.producers import content_id
 from kvservice.errors import RequestError
@@ -38,7 +39,7 @@ def is_unchanged(args: Command) -> bool:
     name = args[0]
     if name == b"SET":
         return len(args) == 3 or (len(args) == 5 and args[3] == b"PXAT")
-    return name not in _REWRITES or (name == b"PEXPIREAT" and len(args) == 3)
+    return name not in _REWRITES or len(args) == _UNCHANGED_LENGTHS.get(name)
 
 
 def rewritten(args: Command, now_ms: int) -> list[Command]:
@@ -104,6 +105,23 @@ def _delete(args: Command, _now_ms: int) -> list[Command]:
     return [[b"DEL", args[1]]]
 
 
+# -- lists and sorted sets ---------------------------------------------------------------------------------------------
+
+
+def _pop(args: Command, _now_ms: int) -> list[Command]:
+    """Remove the same elements without a reply, which has limits that Redis lacks (commands/base/write_replies)."""
+    count = integer(args[2]) if len(args) == 3 else 0
+    if count < 2:
+        return [args]
+    name, first, last = {
+        b"LPOP": (b"LTRIM", count, -1),
+        b"RPOP": (b"LTRIM", 0, -count - 1),
+        b"ZPOPMIN": (b"ZREMRANGEBYRANK", 0, count - 1),
+        b"ZPOPMAX": (b"ZREMRANGEBYRANK", -count, -1),
+    }[args[0]]
+    return [[name, args[1], b"%d" % first, b"%d" % last]]
+
+
 # -- hashes ------------------------------------------------------------------------------------------------------------
 
 
@@ -123,6 +141,12 @@ def _hexpire(args: Command, now_ms: int) -> list[Command]:
         condition = []
     deadline = _deadline(args[0], args[2], now_ms)
     return [[b"HPEXPIREAT", args[1], deadline, *condition, b"FIELDS", b"%d" % len(names), *names]]
+
+
+def _hgetdel(args: Command, _now_ms: int) -> list[Command]:
+    # Valkey replicates it unchanged. Its reply has the limits of a pop's.
+    options, names = _options_and_fields(args, 2, 1)
+    return [args if options else [b"HDEL", args[1], *names]]
 
 
 def _hsetex(args: Command, now_ms: int) -> list[Command]:
@@ -264,16 +288,19 @@ def _with_our_version(payload: bytes) -> bytes:
     return payload_of(payload[:-FOOTER_BYTES])
 
 
+_UNCHANGED_LENGTHS: Final = {b"PEXPIREAT": 3, b"LPOP": 2, b"RPOP": 2, b"ZPOPMIN": 2, b"ZPOPMAX": 2}
 _LIMITS: Final = EncodingLimits({})
 _REWRITES: Final[dict[bytes, Callable[[Command, int], list[Command]]]] = {
     **dict.fromkeys((b"EXPIRE", b"PEXPIRE", b"EXPIREAT", b"PEXPIREAT"), _expire),
     **dict.fromkeys((b"HEXPIRE", b"HPEXPIRE", b"HEXPIREAT", b"HPEXPIREAT"), _hexpire),
     **dict.fromkeys((b"SETEX", b"PSETEX"), _setex),
     **dict.fromkeys((b"DELEX", b"DELIFEQ"), _delete),
+    **dict.fromkeys((b"LPOP", b"RPOP", b"ZPOPMIN", b"ZPOPMAX"), _pop),
     **dict.fromkeys((b"RESTORE", b"RESTORE-ASKING"), _restore),
     **dict.fromkeys(INDEX_WRITES, _index_write),
     b"SET": _set,
     b"MSETEX": _msetex,
+    b"HGETDEL": _hgetdel,
     b"HSETEX": _hsetex,
     b"XADD": _xadd,
     b"XTRIM": _xtrim,

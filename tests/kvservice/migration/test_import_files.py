@@ -172,6 +172,38 @@ def test_many_expired_keys_in_one_slot_are_removed_when_aof_import_ends(node: No
     until(lambda: node("DBSIZE") == 0)
 
 
+def test_aof_import_replays_pops_with_a_count_as_redis_does(node: Node, tmp_path: Path) -> None:
+    commands = [
+        f"RPUSH l{end}{count} a b c; {end}POP l{end}{count} {count}; ZADD z{side}{count} 1 a 2 b 2 c;"
+        f" ZPOP{side} z{side}{count} {count}"
+        for end, side in (("L", "MIN"), ("R", "MAX"))
+        for count in ("", 0, 1, 2, 3, 2**62)
+    ]
+    (tmp_path / "appendonly.aof").write_bytes(logged(";".join(commands)))
+    assert node.redan("import", tmp_path / "appendonly.aof")[:2] == (0, "")
+    with redis_server(tmp_path, "--appendonly", "yes") as loaded:
+        assert node.content() == loaded.content()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("add", "pop", "length"),
+    [
+        ("RPUSH jobs", "LPOP jobs 320", "LLEN"),
+        ("ZADD jobs 1", "ZPOPMAX jobs 320", "ZCARD"),
+        ("HSET jobs {}", f"HGETDEL jobs FIELDS 320 {' '.join(map(str, range(320)))}", "HLEN"),
+    ],
+    ids=["list", "sorted set", "hash"],
+)
+def test_aof_import_replays_a_pop_that_is_too_long_for_a_reply(
+    node: Node, tmp_path: Path, add: str, pop: str, length: str
+) -> None:
+    commands = [f"{add.format(number)} {number:0200000}" for number in range(321)]
+    (tmp_path / "a.aof").write_bytes(logged(";".join([*commands, pop])))
+    assert node.redan("import", tmp_path / "a.aof")[:2] == (0, "")
+    assert node(f"{length} jobs") == 1
+
+
 def test_aof_import_lists_failed_commands_by_key(node: Node, tmp_path: Path) -> None:
     commands = "INCR n; JSON.SET doc $ secret; LPUSH n x; SETRANGE wide 300000 x; CONFIG RESETSTAT; REDAN.WATCH w k"
     (tmp_path / "a.aof").write_bytes(logged(commands + "; SELECT 19; SET far 1; SELECT 0; INCR n"))
