@@ -186,7 +186,7 @@ class Event(StrEnum):
     OLD_COPY_FOUND = "old_copy_found", "A member has seen a later state of this data directory. A quarantine begins."
     LOG_CONTRADICTED = (
         "log_contradicted",
-        "The leader lacks entries that this node has committed. If a majority follows it, this node starts anew.",
+        "The leader lacks entries that this node has committed. If the same voters follow it, this node starts anew.",
     )
     VOTE_WITHHELD = "vote_withheld", "This learner has too little memory, so it does not ask to be promoted."
     CUT_OFF = "cut_off", "This node has had no leader, or has been behind it, for seconds. It sends its clients away."
