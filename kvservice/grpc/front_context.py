@@ -20,6 +20,7 @@ from kvservice.cluster.client import CLUSTER_ID
 from kvservice.errors import CommitTimeout, DeadlinePassed, RedanError
 from kvservice.grpc.status import status_of
 from kvservice.grpc.transport_errors import BY_REASON
+from kvservice.state_machine.defects import InternalError
 
 BINARY: Final = "-bin"
 UNAUTHENTICATED_MESSAGE_BYTES_MAX: Final = 4096
@@ -137,7 +138,7 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         self.deadline_s: float | None = None
         """The call's deadline, on the event loop's clock."""
         self.take_at_once: Callable[[bytes], bool] | None = None
-        """Is offered a message for which ``read`` waits, and returns whether it takes it. It must not raise."""
+        """Is offered a message for which ``read`` waits, and returns whether it takes it."""
         self._is_reading = False
         self._is_in_poll = False
 
@@ -174,8 +175,16 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         assert self._messages is not None
         if message is not None and self._is_reading and self.take_at_once is not None and self._messages.empty():
             self._is_in_poll = True
-            is_taken = self.take_at_once(message)
-            self._is_in_poll = False
+            try:
+                is_taken = self.take_at_once(message)
+            except Exception as error:
+                # The stream must not go on behind a message that is lost.
+                self._messages.put_nowait(None)
+                self._call.finish(*ending_of(InternalError(f"unexpected {type(error).__name__}")))
+                self._loop.call_exception_handler({"message": "a stream failed", "exception": error, "protocol": self})
+                return
+            finally:
+                self._is_in_poll = False
             if is_taken:
                 self._call.accept()
                 return

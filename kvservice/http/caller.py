@@ -172,9 +172,12 @@ class Caller(HttpToolsProtocol):
                 data, at = self._head_without_upgrade() + data[at + upgrade.args[0] :], 0
                 # The old parser would ignore all input after a request with `Connection: close`.
                 self.parser = httptools.HttpRequestParser(self)
+            except httptools.HttpParserCallbackError:
+                # Unless the callback has refused the request, this is a bug, and the request may be running.
+                if not self._is_malformed:
+                    raise
             except httptools.HttpParserError as error:
-                # If one of uvicorn's callbacks refuses the request, only the context says why.
-                self._refuse(f"invalid HTTP request: {error.__context__ or error}")
+                self._refuse(f"invalid HTTP request: {error}")
             if self._is_head_too_long():
                 self._refuse(TOO_LONG)
         self.flow.unparsed = b"" if self._is_malformed else data[at:]
@@ -208,12 +211,16 @@ class Caller(HttpToolsProtocol):
 
     def on_headers_complete(self) -> None:
         """Start a request, or queue it."""
-        if self._is_head_too_long():
-            raise OverflowError  # stops the parser
-        self._head_bytes = 0
-        if self.parser.should_upgrade():
-            return
-        super().on_headers_complete()
+        try:
+            if self._is_head_too_long():
+                raise httptools.HttpParserError(TOO_LONG)
+            self._head_bytes = 0
+            if self.parser.should_upgrade():
+                return
+            super().on_headers_complete()
+        except (httptools.HttpParserError, UnicodeError) as error:
+            self._refuse(f"invalid HTTP request: {error}")
+            raise  # stops the parser
         self._unanswered.append(self.cycle)
         # The response to HEAD has no body that would take the head along.
         if self.scope["method"] != "HEAD":

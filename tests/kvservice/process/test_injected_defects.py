@@ -32,6 +32,7 @@ PACKAGES = tuple(
 NOT_INJECTED = {
     # The exception is raised before a function's first line. These begin with the `try` that is being tested.
     "Connection._guarded.<locals>.run",
+    "FrontContext._arrive",
     "FrontServer._begin",
     "FrontServer._run",
     "Listener._serve",
