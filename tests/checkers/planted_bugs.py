@@ -97,7 +97,8 @@ def read_lease_is_checked_before_the_sockets_are_read() -> None:
     poll, holds_lease = Gate._poll, FollowerLeaseNode.holds_lease
 
     def check_and_poll(gate):
-        was_held = gate._this_node.consensus.holds_lease()
+        node = gate._local_reads._node
+        was_held = node is not None and node.holds_lease()
         FollowerLeaseNode.holds_lease = lambda _node: was_held
         try:
             poll(gate)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from math import inf
 
 import pytest
 
@@ -10,6 +11,7 @@ import replication.node
 from kvservice.cluster.cut_off import CutOffDetector
 from kvservice.cluster.feature_level import Levels
 from kvservice.commands.internal import key_ranges
+from kvservice.dispatch.execution import lag
 from kvservice.dispatch.slicing import key_orders
 from kvservice.dispatch.slicing.long_entries import LongEntries
 from kvservice.simulation.conditions import ANY, Conditions
@@ -186,7 +188,8 @@ def test_skipping_idle_ticks_does_not_change_simulation(
     conditions: Conditions, seeds: tuple[int, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Seeds with a message and a tick in the same microsecond are left out, since scheduling order decides there."""
-    # The lag is sampled whenever a node wakes, so a sleeping node notices up to MEASURE_MS later that it is far behind.
+    # The lag is sampled whenever a node wakes, so a sleeping node notices up to MEASURE_MS later that it is behind.
+    monkeypatch.setattr(lag, "FORWARD_MS", inf)
     monkeypatch.setattr(CutOffDetector, "_count_behind", lambda *_arguments: 0)
     slept = [trace_of(seed, conditions) for seed in seeds]
     monkeypatch.setattr(Node, "ticks_until_due", lambda _node: 1)
