@@ -20,7 +20,7 @@ SMALL_ENTRIES = {"dispatch.router.ENTRY_BYTES_MAX": 100}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", first_in_ci([1014, 1004, 1007]))
+@pytest.mark.parametrize("seed", first_in_ci([1014, 1006, 1007]))
 def test_proposal_refused_during_a_submission_loses_and_reorders_nothing(monkeypatch, seed):
     refused, random, propose = Counter(), Random(seed), Node.propose
 
