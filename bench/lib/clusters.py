@@ -11,6 +11,7 @@ import shutil
 import signal
 import subprocess
 import tempfile
+import urllib.error
 import urllib.request
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -39,6 +40,16 @@ REST_SECONDS_MAX: Final = 30.0
 REST_CPU_MAX: Final = 0.3
 """Nodes at rest together use less of one processor."""
 POLL_SECONDS: Final = 0.02
+
+
+def fetch(url: str, body: bytes | None = None, timeout_s: float = CALL_SECONDS_MAX) -> bytes:
+    """Return the body of the response to a GET, or with ``body`` to a POST. Raise OSError."""
+    try:
+        with urllib.request.urlopen(url, body, timeout_s) as answer:
+            return bytes(answer.read())
+    except urllib.error.HTTPError as error:
+        error.close()  # It holds the connection.
+        raise
 
 
 class Cluster:
@@ -171,10 +182,8 @@ class Etcd(Cluster):
         self, number: int, path: str, body: dict[str, Any], timeout_s: float = CALL_SECONDS_MAX
     ) -> dict[str, Any]:
         address = f"http://{self.endpoints[number]}/v3/{path}"
-        request = urllib.request.Request(address, json.dumps(body).encode())
-        with urllib.request.urlopen(request, timeout=timeout_s) as answer:
-            found: dict[str, Any] = json.loads(answer.read())
-            return found
+        found: dict[str, Any] = json.loads(fetch(address, json.dumps(body).encode(), timeout_s))
+        return found
 
     def _status(self, number: int) -> tuple[str, str]:
         """Return the ids of a node and of its leader; the latter is empty or "0" while there is none."""

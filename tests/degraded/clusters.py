@@ -10,7 +10,6 @@ import re
 import secrets
 import shutil
 import subprocess
-import urllib.request
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -23,7 +22,7 @@ import grpc
 import hiredis
 from google.protobuf import any_pb2
 
-from bench.lib.clusters import CALL_SECONDS_MAX, NODES, Cluster, Etcd, RedanCluster
+from bench.lib.clusters import NODES, Cluster, Etcd, RedanCluster, fetch
 from bench.lib.resp_client import RespClient
 from bench.lib.servers import free_port
 from tests.degraded.faults import Disk, repeating
@@ -238,7 +237,7 @@ class DegradedRedan(DegradedCluster, RedanCluster):
         return [json.loads(body) for body in self.ask_all(lambda number: self._get(number, "v1/cluster")).values()]
 
     def _get(self, number: int, path: str) -> bytes:
-        return _fetch(f"http://{self.hosts[number]}:{self._admin_ports[number]}/{path}")
+        return fetch(f"http://{self.hosts[number]}:{self._admin_ports[number]}/{path}")
 
 
 class DegradedEtcd(DegradedCluster, Etcd):
@@ -295,15 +294,10 @@ class DegradedEtcd(DegradedCluster, Etcd):
         return max(map(int, re.findall(r"became \w+ at term (\d+)", logs)))
 
     def findings(self) -> list[Finding]:
-        healthy = self.ask_all(lambda number: _fetch(f"http://{self.endpoints[number]}/health"))
+        healthy = self.ask_all(lambda number: fetch(f"http://{self.endpoints[number]}/health"))
         unhealthy = [NAMES[number] for number in self.numbers if number not in healthy]
         return [Finding(f"{' and '.join(unhealthy) if healthy else 'All'} unhealthy")] if unhealthy else []
 
 
 def _encoded(**fields: bytes) -> dict[str, str]:
     return {name: b64encode(value).decode() for name, value in fields.items()}
-
-
-def _fetch(url: str) -> bytes:
-    with urllib.request.urlopen(url, timeout=CALL_SECONDS_MAX) as answer:
-        return answer.read()

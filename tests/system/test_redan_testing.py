@@ -12,6 +12,7 @@ import pytest
 import redis
 
 from redan_testing import Cluster, ClusterError
+from tests.harness.certificates import REDIS_TLS
 from tests.harness.process import ROOT, TIMEOUT_S
 from tests.harness.tls_nodes import Certificates
 
@@ -87,8 +88,8 @@ def test_node_of_test_cluster_keeps_data_and_address_across_restart(temporary):
         cluster.leader()
 
 
-def logged_in_user(url):
-    with redis.from_url(url) as client:
+def logged_in_user(url, **options):
+    with redis.from_url(url, **options) as client:
         return client.acl_whoami()
 
 
@@ -98,7 +99,9 @@ def test_redis_urls_of_test_cluster_work_over_tls_and_with_special_characters_in
     files = {"tls_cert": own.certificate, "tls_key": own.key, "tls_ca": own.authority}
     with Cluster(2, requirepass="p@ss:w/rd %41?#é", **files) as cluster:
         for node in cluster.nodes:
-            assert logged_in_user(node.redis_url) == logged_in_user(node.redis_tls_url) == "default"
+            assert logged_in_user(node.redis_url) == "default"
+            flags = REDIS_TLS["ssl_exclude_verify_flags"]
+            assert logged_in_user(node.redis_tls_url, ssl_exclude_verify_flags=flags) == "default"
 
 
 @pytest.mark.nightly
