@@ -252,7 +252,7 @@ class Expected(NamedTuple):
     """What a reply that is still to come belongs to."""
 
     kind: str
-    """"single", "several" for EXEC or a script, "watch" and "seen" for WATCH and the read after it, or ""."""
+    """"single", "several" for EXEC, "script", "watch" and "seen" for WATCH and the read after it, or ""."""
     call: Call | None = None
     guard: tuple[tuple[list[bytes], Answer], ...] = ()
     """The read after WATCH with its result, which must still be the same when EXEC runs."""
@@ -317,7 +317,7 @@ class FieldClient(Client):
         if draw < 0.8:
             return self._transaction(call)
         keys = [b"1", record.key] if self.hashes.tag else [b"0"]
-        return self._expect([[b"EVAL", COMMANDS, *keys, *arguments_for(call.commands)]], Expected("several", call))
+        return self._expect([[b"EVAL", COMMANDS, *keys, *arguments_for(call.commands)]], Expected("script", call))
 
     def _call(self, record: Record, length: int) -> Call:
         random, timeline, pause_ms = self._random, self.hashes.timeline, 1 + self._pause_us // 1000
@@ -356,8 +356,11 @@ class FieldClient(Client):
             replies = [reply] if kind == "single" else reply
             if not isinstance(replies, list):
                 raise RuleBroken("expiring fields", f"{call.commands} is answered {reply!r}")
-            results = zip(call.commands, map(result_of, call.commands, replies), strict=True)
-            self.hashes.answered(self.name, call, [*guard, *results])
+            results = [*guard]
+            for command, result in zip(call.commands, map(result_of, call.commands, replies), strict=True):
+                may_be_later = kind == "script" and result == field_models.REFUSED
+                results.append((field_models.refused_in_script(command) if may_be_later else command, result))
+            self.hashes.answered(self.name, call, results)
 
     def _leave(self) -> None:
         self._watched = None

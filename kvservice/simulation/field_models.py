@@ -26,6 +26,7 @@ from kvservice.simulation.history import Args
 
 TICK: Final = b"TICK"
 RECLAIM: Final = b"RECLAIM"
+REFUSED_IN_SCRIPT: Final = b"REFUSED-IN-SCRIPT"
 NO_FIELD: Final = -2
 NO_DEADLINE: Final = -1
 IMPOSSIBLE: Final = b"impossible at this point of the log"
@@ -107,12 +108,12 @@ class Hash:
         unit_ms, is_relative = UNITS[option]
         return int(amount) * unit_ms + (self.now_ms if is_relative else 0)
 
-    def refuses(self, args: Args) -> bool:
-        """Return whether a command has an absolute time between the clocks and the log's time."""
+    def refuses(self, args: Args, until_ms: int) -> bool:
+        """Return whether a command has an absolute time between the clocks and a time of the log."""
         absolute = {b"HEXPIREAT": b"EXAT", b"HPEXPIREAT": b"PXAT"}
         pairs = [(absolute[args[0]], args[2])] if args[0] in absolute else pairwise(args)
         times_ms = [self.deadline_of(*pair) for pair in pairs if pair[0] in absolute.values()]
-        return any(self.now_ms - self._ahead_ms < time_ms <= self.now_ms for time_ms in times_ms)
+        return any(self.now_ms - self._ahead_ms < time_ms <= until_ms for time_ms in times_ms)
 
     def reported(self, deadline_ms: int, option: bytes) -> int | Between:
         """Return a deadline in the form that an option takes it. Seconds are rounded up."""
@@ -286,7 +287,7 @@ def _reclaim(state: State | None, _args: Args) -> tuple[State | None, None]:
 def _run(hash_: Hash, args: Args) -> object:
     if args[0] in READS or not args[0].startswith(b"H"):
         return COMMANDS[args[0]](hash_, args)
-    if hash_.refuses(args):
+    if hash_.refuses(args, hash_.now_ms):
         return REFUSED
     hash_.reclaim()
     result = COMMANDS[args[0]](hash_, args)
@@ -306,8 +307,22 @@ def _step(state: State | None, args: Args) -> tuple[State, object]:
     return after, result
 
 
+def _refuse_in_script(state: State | None, args: Args) -> tuple[State | None, object]:
+    """A script that changes nothing gets no entry, so it may run at a later time than that of the last TICK."""
+    if state is None or not state.ahead_ms:
+        return state, IMPOSSIBLE
+    command, latest_ms = (args[2], args[1], *args[3:-2]), int(args[-1])
+    return state, REFUSED if Hash(state, state.now_ms, (0, 0)).refuses(command, latest_ms) else IMPOSSIBLE
+
+
+def refused_in_script(command: Sequence[bytes]) -> list[bytes]:
+    """Return what a history has for a command of a script that was answered REFUSED."""
+    return [REFUSED_IN_SCRIPT, command[1], command[0], *command[2:]]
+
+
 STEPS: Final[dict[bytes, Callable[[Any, Args], tuple[Any, Any]]]] = {
     TICK: _tick,
     RECLAIM: _reclaim,
+    REFUSED_IN_SCRIPT: _refuse_in_script,
     **dict.fromkeys(COMMANDS, _step),
 }

@@ -60,12 +60,12 @@ def test_simulator_model_of_hash_field_expiry_returns_same_replies_as_redis():
     assert asked == set(field_models.COMMANDS)
 
 
-def is_linearizable(*lines):
+def is_linearizable(*lines, ahead_ms=0):
     """Check a sequence of (timestamp, whether the entry names the key) and (command, result, earliest time) items."""
     operations = []
     for at, (first, second, *earliest) in enumerate(lines):
         if isinstance(first, int):
-            args, result = field_models.tick(b"k", first, names_key=second), None
+            args, result = field_models.tick(b"k", first, names_key=second, ahead_ms=ahead_ms), None
         else:
             args, result = field_models.timed(first.encode().split(), *earliest or [0], 1000), second
         is_unknown = result is ...
@@ -93,3 +93,15 @@ def test_consistency_checker_counts_ttl_of_unanswered_write_from_any_log_entry_w
     lost = ("HSETEX k PX 10 FIELDS 1 f v", ...), (100, True), (101, False), (102, True), (103, False)
     possible = [ms for ms in range(105, 120) if is_linearizable(*lost, ("HPEXPIRETIME k FIELDS 1 f", (ms,)))]
     assert possible == [110, 112]
+
+
+def test_consistency_checker_lets_only_a_script_refuse_a_time_after_that_of_the_last_entry():
+    def may_refuse(name, time_ms, ahead_ms=50):
+        refusal = f"{name} {time_ms} FIELDS 1 f", field_models.REFUSED
+        return is_linearizable((100, False), refusal, ahead_ms=ahead_ms)
+
+    times_ms = (50, 51, 100, 101, 1000, 1001)
+    in_script = b" ".join(field_models.refused_in_script([b"HPEXPIREAT", b"k"])).decode()
+    assert [ms for ms in times_ms if may_refuse("HPEXPIREAT k", ms)] == [51, 100]
+    assert [ms for ms in times_ms if may_refuse(in_script, ms)] == [51, 100, 101, 1000]
+    assert not may_refuse(in_script, 101, ahead_ms=0)
