@@ -4,12 +4,12 @@ No acknowledged element may be lost, unless the very pop that took it has an unk
 node closed the connection, or its client left and the node ended before it could put the element back. Each BLPOP
 names a second key of its own, which is always empty and identifies the pop when a node runs it.
 
-Takers also check that no element is delivered twice. Workers use a second list, under all faults. A node that is
-partitioned while it delivers an element cannot know that the cluster has given the element to another client, so
-workers may get duplicates.
+Takers also check that no element is delivered twice. Workers use a second list, under all faults. A node that
+loses power after it has delivered an element may restart without the entry, and put the element back, so workers may
+get duplicates.
 
 Guarantees: an element counts as popped once a server has sent it on an open connection.
-Leaves to the caller: running the final check after healing, and injecting no partitions in runs with takers.
+Leaves to the caller: running the final check after healing, and injecting no power cuts in runs with takers.
 """
 
 from __future__ import annotations

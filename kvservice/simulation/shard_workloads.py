@@ -46,7 +46,7 @@ QUIET_US: Final = 300_000
 LOSSLESS_FAULTS: Final = ("transfer", "transfer in a move", "late step", "burst in a move")
 """These end no link and no process."""
 TAKER_FAULTS: Final = (*LOSSLESS_FAULTS, "kill", "snapshot", "reset between shards", "kill in a move")
-"""No partitions and no pauses, under which an element may be delivered twice (simulation/queues)."""
+"""No power cuts, after which an element may be delivered twice (simulation/queues)."""
 
 Check = Callable[[Sequence[Client], VirtualClock, Callable[[], Machine | None]], None]
 OfRun = tuple[int, VirtualClock, Ledger, Callable[[], list[Server]], int]

@@ -158,8 +158,9 @@ def vote_reply(raft: RaftState, sender: str, message: VoteReply) -> None:
     """Count a voter's first answer, and adopt the commit index that a rejection carries."""
     log = raft.log
     # The same index and term mean the same log up to there. If that commits a membership change, this node is counting
-    # the wrong voters, and must apply the change before it campaigns again.
-    if message.commit_term and log.term_of(message.commit_index) == message.commit_term:
+    # the wrong voters, and must apply the change before it campaigns again. Without such a change it commits nothing,
+    # because its leader would not know (``Progress.commit_bound``).
+    if log.configuration_indexes and message.commit_term and log.term_of(message.commit_index) == message.commit_term:
         log.commit(message.commit_index)
         if log.has_unapplied_configuration:
             become_follower(raft, raft.term, None)

@@ -44,13 +44,17 @@ class Progress:
         "_inflight_bytes",
         "_inflight_bytes_max",
         "_inflight_messages_max",
+        "append_commit",
         "busy_ticks",
+        "commit_bound",
+        "commit_holds",
         "commit_sent",
         "has_snapshot",
         "inflight",
         "is_awaited",
         "is_empty_append_due",
         "is_fetching",
+        "is_heard",
         "is_learner",
         "is_window_full",
         "lost_round",
@@ -105,6 +109,14 @@ class Progress:
         """Nothing was acknowledged since the last heartbeat, so its reply triggers an empty append to detect losses."""
         self.commit_sent = 0
         """The commit index last sent to the peer."""
+        self.commit_bound = 0
+        """The highest index that this leader has enabled the peer to commit, whether or not the message arrived."""
+        self.commit_holds = 0
+        """While this is above zero, the peer is told of no further commits."""
+        self.is_heard = True
+        """The peer has responded since ``append_commit`` was last set."""
+        self.append_commit = 0
+        """The commit index that appends to the peer carry."""
         self.read_round = 0
         """The newest ReadIndex round that the peer has answered."""
         self.lost_until = 0
@@ -141,6 +153,16 @@ class Progress:
     def is_paused(self) -> bool:
         """Whether nothing may be sent now, not even an append without entries."""
         return self.is_awaited or self.state is SNAPSHOT
+
+    def responded(self) -> None:
+        """Record a reply of any kind."""
+        self.recent_active = self.is_heard = True
+        self.busy_ticks = 0
+
+    def may_commit(self, index: int) -> None:
+        """Record that a message enables the peer to commit up to ``index``."""
+        if index > self.commit_bound:
+            self.commit_bound = index
 
     def become_probe(self) -> None:
         """Go back to probing for the match index, starting after the snapshot if one was sent."""

@@ -7,7 +7,8 @@ Appends carry the newest ReadIndex round. If reads are waiting and no append is 
 only to a majority, because each peer that is asked costs the leader as much as a dozen reads.
 
 The commit index travels with appends. If none follows, the next tick sends it in a heartbeat. Sending it immediately
-would cost every write a second message to every peer.
+would cost every write a second message to every peer. A peer that has stopped responding is told only of the commits of
+entries that it has acknowledged, so the leader knows closely how far it can have applied (``Progress.commit_bound``).
 
 Guarantees: no entries are sent to a peer whose window is full, that waits for a snapshot, or that reported a data loss
 and still waits for a commit without it (core/leader).
@@ -19,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import TYPE_CHECKING
 
-from replication.core.messages import AppendEntries, Entry, Fetch, Heartbeat, InstallSnapshot, ReadReady
+from replication.core.messages import CONFIGURATION, AppendEntries, Entry, Fetch, Heartbeat, InstallSnapshot, ReadReady
 from replication.core.progress import Progress, ProgressState
 from replication.core.quorum import is_granted
 
@@ -110,9 +111,10 @@ def send_heartbeat(raft: RaftState, peer: str, progress: Progress) -> None:
     The leader's full commit index goes in a separate field, so that a peer that gets no appends knows its lag.
     """
     committed = raft.log.committed
-    commit_index = committed if committed < progress.match else progress.match
+    commit_index = min(progress.commit_bound if progress.commit_holds else committed, progress.match)
     if commit_index > progress.commit_sent:
         progress.commit_sent = commit_index
+    progress.may_commit(commit_index)
     raft.send(peer, Heartbeat(raft.term, commit_index, raft.reads.round, committed))
 
 
@@ -201,12 +203,25 @@ def send_append(
     lost_seen = progress.lost_seen
     if lost_seen and not progress.lost_until:
         progress.lost_until = committed
-    progress.commit_sent = committed
+    if (progress.is_heard and not progress.commit_holds) or needs_current_commit(progress, entries):
+        progress.commit_sent = progress.append_commit = committed
+        progress.is_heard = False
+    commit_index, last_index = progress.append_commit, previous_index + len(entries)
+    progress.may_commit(min(commit_index, last_index))
     raft.send(
         peer,
-        AppendEntries(raft.term, previous_index, previous_term, committed, entries, raft.reads.round, lost_seen),
+        AppendEntries(raft.term, previous_index, previous_term, commit_index, entries, raft.reads.round, lost_seen),
     )
-    progress.sent(previous_index + len(entries), entries_bytes)
+    progress.sent(last_index, entries_bytes)
+
+
+def needs_current_commit(progress: Progress, entries: list[Entry]) -> bool:
+    """Return whether safety requires the current commit index in an append.
+
+    A peer that has lost entries ends its quarantine there. And one that gets a membership change must know that the
+    previous one is committed, or it could campaign with voters that are two changes old.
+    """
+    return progress.lost_seen or not progress.append_commit or any(entry.kind == CONFIGURATION for entry in entries)
 
 
 def send_empty_append(raft: RaftState, peer: str, progress: Progress) -> None:
@@ -226,6 +241,7 @@ def send_snapshot(raft: RaftState, peer: str, progress: Progress, index: int) ->
     term = raft.log.term_of(index)
     assert term is not None
     raft.send(peer, InstallSnapshot(raft.term, index, term, raft.configuration))
+    progress.may_commit(raft.log.committed)
     progress.become_snapshot(index)
 
 

@@ -54,6 +54,8 @@ class QueueNode:
         self.reads_at_once = True
         self.applied_index = self.commit_index = self.piece_offset = 0
         self.is_replayed, self.has_inherited_entries = True, False
+        self.has_commit_of_term = True
+        self.held_peers: list[str] = []
         self.lag_entries = self.commit_age_ms = 0
         self.missed: dict[str, int] = {}
         """What each peer was told that is not heard of."""
@@ -61,6 +63,19 @@ class QueueNode:
     def applied_bound_if_silent(self, peer: str) -> int | None:
         """Return up to which entry a peer that is not heard of can have applied."""
         return self.missed.get(peer)
+
+    def hold_commits(self, peer: str):
+        """Note that a peer is told of no commits, and return what ends that."""
+        self.held_peers.append(peer)
+        return lambda: self.held_peers.remove(peer)
+
+    def announce_commit_to(self, peer: str) -> int:
+        """Return the commit index, unless it is held."""
+        return 0 if peer in self.held_peers else self.commit_index
+
+    def is_own_entry(self, _index: int) -> bool:
+        """Return whether this node leads, and has applied the entries of earlier terms."""
+        return self.is_leader and not self.has_inherited_entries
 
     @property
     def last_index(self) -> int:

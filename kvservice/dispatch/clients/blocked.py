@@ -70,6 +70,8 @@ from kvservice.state_machine.tables.blocked_clients import (
     Place,
 )
 from kvservice.state_machine.tables.request_ids import may_be_pending
+from kvservice.state_machine.tables.watched_keys import SEPARATOR
+from replication.node import Node
 
 LATE_SECONDS: Final = 0.005
 """How often a follower with replies to deliver checks whether it has caught up."""
@@ -441,7 +443,7 @@ class BlockedClients:
     def _ended(self, name: bytes, reply: Reply) -> None:
         """Take the reply to a wait that has ended. The table reports the waits of all nodes. Hot path."""
         if name in self.in_front:
-            if type(reply) is not ErrorReply and self._status.node.is_leader:
+            if type(reply) is not ErrorReply and self._status.node.is_own_entry(self._machine.index):
                 self._answer(name, reply)
                 return
             if type(reply) is not ErrorReply and name.endswith(KEPT):
@@ -456,7 +458,7 @@ class BlockedClients:
         elif isinstance(reply, list) and self._may_encode_ahead(self._clients[name]):
             # The digest still needs the reply. ``_leader_replied`` gets it next, when the command has returned.
             return
-        if self._status.node.is_leader or self._has_only_copy(self._clients[name], reply):
+        if self._status.node.is_own_entry(self._machine.index) or self._has_only_copy(self._clients[name], reply):
             self._answer(name, reply)
         else:
             self._answer_when_caught_up(name, reply)
@@ -482,7 +484,9 @@ class BlockedClients:
     def _answer_late(self, names: Sequence[bytes] = (), index: int = 0) -> None:
         """Deliver all kept replies if this node has caught up, and otherwise ``names`` once ``index`` is applied."""
         node = self._status.node
-        lag = None if node.is_restoring else node.lag_entries
+        # An entry of an earlier term that declares this node dead may not be committed yet.
+        is_known = node.has_commit_of_term and not (node.is_restoring or node.has_inherited_entries)
+        lag = node.lag_entries if is_known else None
         late: dict[bytes, Reply] = {}
         if lag is None:
             names = ()
@@ -589,7 +593,7 @@ class BlockedClients:
             with_replies = {given.wait.life: None for given in self._table.kept}
         for incarnation, index in self._dead_nodes.among([*lives | with_replies]):
             if incarnation in lives:
-                self._end_incarnation(incarnation, index)
+                self._declare_dead(incarnation, index)
             elif self._dead_nodes.is_gone_for_good(incarnation):
                 self._internal.ask(0, [[DELIVERED, incarnation, b"%d" % NEVER_MS]], lambda _replies: None)
 
@@ -611,6 +615,18 @@ class BlockedClients:
             return None
         self._clients.clear()
         return [UNWAIT_LEFT, *names]
+
+    def _declare_dead(self, incarnation: bytes, index: int) -> None:
+        """End the waits of another incarnation, which has applied no entry after ``index``."""
+        if incarnation.startswith(self._ids.node):
+            self._end_incarnation(incarnation, index)
+            return
+        # If that node returns, it must learn of this entry together with those whose elements it puts back.
+        release = cast("Node", self._status.node).hold_commits(incarnation.partition(SEPARATOR)[0].decode())
+        caller = self._internal.new_session(0)
+        # Another leader may have let that node apply more.
+        caller.stays_here = True
+        self._internal.ask(0, [[UNWAIT_NODE, incarnation, b"%d" % index]], lambda _replies: release(), caller)
 
     def _end_incarnation(self, incarnation: bytes, index: int) -> None:
         self._internal.ask(0, [[UNWAIT_NODE, incarnation, b"%d" % index]], lambda _replies: None)

@@ -8,7 +8,7 @@ import (
 // A delivery is one time that an element was handed out, or found at the end.
 type delivery struct {
 	description string
-	// docs/reference/differences.md admits that a second client gets the element of one that waited at a node which was cut off.
+	// docs/reference/differences.md admits that a second client gets the element of one that waited at a node which was killed.
 	mayRepeat bool
 }
 

@@ -13,7 +13,7 @@ from kvservice.protocol.reply import NULL_ARRAY, Verbatim
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.registry import FeatureLevel
-from replication.errors import OutcomeUnknown
+from replication.errors import NotLeading, OutcomeUnknown
 from tests.kvservice.fake_clients import Clients
 from tests.kvservice.fake_node import FakeNode, Peer, texts
 
@@ -127,6 +127,48 @@ def test_leader_cancels_blocked_clients_of_unreachable_node(clients: Clients) ->
         node.replica.blocked.tidy()
         clients.settle()
         node.now_s += 1
+    assert clients.peers["a"].taken() == [[b"q", b"1"]]
+
+
+def declare_dead(clients: Clients) -> None:
+    """Let the leader propose to end a wait of n2."""
+    node = clients.node
+    other_node(clients, b"REDAN.WAIT.BLPOP", b"n2/7/1", b"0", b"BLPOP", b"q", b"0")
+    node.driver.missed["n2"] = 0
+    for _ in range(2):
+        node.replica.blocked.tidy()
+        node.turn()
+        node.now_s += 1
+
+
+def test_leader_tells_a_node_of_no_commits_until_the_entry_that_declares_it_dead_is_applied(clients: Clients) -> None:
+    declare_dead(clients)
+    assert clients.node.driver.held_peers == ["n2"]
+    clients.settle()
+    assert (clients.node.driver.held_peers, len(waits_of(clients.node))) == ([], 0)
+
+
+def test_deposed_leader_does_not_ask_its_successor_to_declare_a_node_dead(clients: Clients) -> None:
+    node = clients.node
+    declare_dead(clients)
+    node.lead("n3", 2)
+    node.refuse(NotLeading("n3"))
+    clients.pass_ms(10)
+    assert (node.driver.held_peers, len(waits_of(node))) == ([], 1)
+    assert not node.replica.router.forwarder.waiting
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_reply_waits_for_the_entries_of_earlier_terms_that_may_take_it_back(clients: Clients, is_leader: bool) -> None:
+    node = clients.node
+    say(clients, "a> BLPOP q 0")
+    node.lead("n1" if is_leader else "n2", 2, is_leader=is_leader)
+    node.driver.has_commit_of_term, node.driver.has_inherited_entries = False, is_leader
+    other_node(clients, b"RPUSH", b"q", b"1")
+    node.fire_timers()
+    assert clients.peers["a"].taken() == []
+    node.driver.has_commit_of_term, node.driver.has_inherited_entries = True, False
+    node.fire_timers()
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
