@@ -1,18 +1,25 @@
 """Returns the pages of the free pools in Python's allocator for small objects.
 
-Python returns only whole arenas of 1 MiB, and one object that was made while the keys were loaded keeps its arena. So
-this allocates the free pools itself, discards their pages, and holds them until they are needed again. The first page
-of each pool has its header, and stays.
+Python returns only whole arenas of 1 MiB, and one object that was made while the keys were loaded keeps its arena. A
+hash has the size of a float or an int, so the few hundred numbers of the statistics and of Python's free lists keep
+nearly all arenas. So this allocates the free pools itself, discards their pages, and holds them until they are needed
+again.
+
+The first page of a pool has its header. Nothing links to a full pool, and the allocator needs its header only to free
+one of its blocks. So the header of a pool that is held whole is copied, and put back before that. Meanwhile
+``sys.getallocatedblocks`` leaves the pool out.
 
 Guarantees: discards only pages that no other allocation has a part of. Does nothing without the GNU C library.
 Leaves to the caller: calling ``release`` when the data grows, because nothing else can use a pool that is held.
-Reference: Objects/obmalloc.c of CPython.
+Reference: Objects/obmalloc.c and Include/internal/pycore_obmalloc.h of CPython.
 """
 
 from __future__ import annotations
 
 import ctypes
 import mmap
+import struct
+import sys
 from array import array
 from collections.abc import Iterator
 from itertools import chain
@@ -30,6 +37,14 @@ ARENA_STEPS: Final = 3
 IDLE_STEPS_MAX: Final = 4
 """So many steps in a row without a gain end the search. Fewer may have met the untouched part of an arena."""
 
+POOL_BYTES: Final = 16 * 1024
+POOL_HEADER: Final = struct.Struct("=I4xQ20xI4xI")
+"""Of ``pool_header``: the count of blocks in use, the first free block, the size class, and the last offset."""
+POOL_BLOCKS: Final = (POOL_BYTES - POOL_HEADER.size) // BLOCK_BYTES
+FULL_POOL: Final = (POOL_BLOCKS, 0, BLOCK_BYTES // 16 - 1, POOL_BYTES - BLOCK_BYTES)
+CAN_DISCARD_HEADERS: Final = sys.version_info[:2] == (3, 15) and mmap.PAGESIZE <= POOL_BYTES
+"""Before adding a version, check in its source that nothing links to a full pool or writes to its header."""
+
 _library: Final = ctypes.CDLL(None)
 _allocate: Final = ctypes.PYFUNCTYPE(ctypes.c_size_t, ctypes.c_size_t)(("PyMem_Malloc", ctypes.pythonapi))
 _free: Final = ctypes.PYFUNCTYPE(None, ctypes.c_size_t)(("PyMem_Free", ctypes.pythonapi))
@@ -40,12 +55,13 @@ class FreePools:
     """The pools that are held without their pages."""
 
     def __init__(self) -> None:
-        self._steps: list[array[int]] = []
+        self._steps: list[tuple[array[int], dict[int, bytes]]] = []
+        """The blocks of each step, and the headers that it has discarded. No later step has a block of those pools."""
         self._idle_steps = 0
 
     @property
     def held_bytes(self) -> int:
-        """Their size, with the pages that stay."""
+        """Their size, with any pages that stay."""
         return len(self._steps) * STEP_BYTES
 
     def take(self) -> bool:
@@ -55,10 +71,13 @@ class FreePools:
         before = resident_bytes()
         blocks = array("Q", filter(None, map(_allocate, [BLOCK_BYTES] * STEP_BLOCKS)))
         is_fresh = resident_bytes() - before > STEP_BYTES // 2
-        self._steps.append(blocks)
-        spans = [*_own_pages(sorted(chain.from_iterable(self._steps[-ARENA_STEPS:])))]
+        recent = sorted(chain(blocks, *[earlier for earlier, _ in self._steps[1 - ARENA_STEPS :]]))
+        spans, headers = [*_own_pages(recent)], dict(_own_headers(recent))
+        self._steps.append((blocks, headers))
         for start, end in spans:
             _advise(start, end - start, mmap.MADV_DONTNEED)
+        for pool in headers:
+            _advise(pool, mmap.PAGESIZE, mmap.MADV_DONTNEED)
         self._idle_steps = self._idle_steps + 1 if is_fresh or not spans else 0
         if self._idle_steps < IDLE_STEPS_MAX:
             return True
@@ -69,8 +88,24 @@ class FreePools:
     def release(self) -> None:
         """Give the pools of one step back to the allocator."""
         self._idle_steps = max(0, self._idle_steps - 1)
-        for block in self._steps.pop():
+        blocks, headers = self._steps.pop()
+        for pool, header in headers.items():
+            ctypes.memmove(pool, header, len(header))
+        for block in blocks:
             _free(block)
+
+
+def _own_headers(blocks: list[int]) -> Iterator[tuple[int, bytes]]:
+    """Yield the address and header of the pools that hold nothing but these blocks, which are sorted."""
+    if not CAN_DISCARD_HEADERS:
+        return
+    for first, last in zip(blocks, blocks[POOL_BLOCKS - 1 :], strict=False):
+        if first % POOL_BYTES == POOL_HEADER.size and last - first == (POOL_BLOCKS - 1) * BLOCK_BYTES:
+            pool = first - POOL_HEADER.size
+            header = ctypes.string_at(pool, POOL_HEADER.size)
+            # This rules out another allocator's memory, and a header that is discarded already.
+            if POOL_HEADER.unpack(header) == FULL_POOL:
+                yield pool, header
 
 
 def _own_pages(blocks: list[int]) -> Iterator[tuple[int, int]]:
