@@ -105,6 +105,18 @@ def test_copies_of_all_running_members_start_without_a_quarantine(tmp_path: Path
         assert not any(node.has_said("quarantine_begun") for node in cluster.running())
 
 
+def write_and_restore_from_copies(cluster: ClusterProcesses, copied: list[ClusterNode], writer: ClusterNode) -> None:
+    """Write, kill all nodes, start those that were copied on their copies, and write again."""
+    for number in range(20):
+        store(writer.client(), "between", str(number))
+    cluster.kill_all()
+    for node in copied:
+        put_back(node)
+        node.launch()
+    cluster.wait_until_ready()
+    store(copied[0].client(), "after", "restore")
+
+
 @pytest.mark.parametrize("elections", [0, 1, 4])
 def test_latest_copy_that_starts_last_takes_the_data_of_the_majority(elections: int, tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3) as cluster:
@@ -115,14 +127,7 @@ def test_latest_copy_that_starts_last_takes_the_data_of_the_majority(elections: 
             take_copy(node)
         for _ in range(elections):
             cluster.ctl("transfer", cluster.followers()[0].name)
-        for number in range(20):
-            store(n3.client(), "between", str(number))
-        cluster.kill_all()
-        for node in (n1, n2):
-            put_back(node)
-            node.launch()
-        cluster.wait_until_ready()
-        store(n1.client(), "after", "restore")
+        write_and_restore_from_copies(cluster, [n1, n2], n3)
         n3.launch()
         n3.wait_for_events("quarantine_ended")
         n3.read_addresses()
@@ -137,14 +142,7 @@ def test_overruled_node_that_was_told_to_stop_does_not_start_again(tmp_path: Pat
         n1, n2, n3 = cluster.nodes.values()
         for node in (n1, n2):
             take_copy(node)
-        for number in range(20):
-            store(n3.client(), "between", str(number))
-        cluster.kill_all()
-        for node in (n1, n2):
-            put_back(node)
-            node.launch()
-        cluster.wait_until_ready()
-        store(n1.client(), "after", "restore")
+        write_and_restore_from_copies(cluster, [n1, n2], n3)
         cluster.kill_all()
         n3.add_options("--shutdown-delay-seconds", "300")
         n3.launch()
