@@ -154,6 +154,10 @@ class Progress:
         """Whether nothing may be sent now, not even an append without entries."""
         return self.is_awaited or self.state is SNAPSHOT
 
+    def lacks_commit(self, committed: int) -> bool:
+        """Return whether a heartbeat would raise the commit index that the peer was sent."""
+        return self.commit_sent < committed and self.match > self.commit_sent and not self.commit_holds
+
     def responded(self) -> None:
         """Record a reply of any kind."""
         self.recent_active = self.is_heard = True

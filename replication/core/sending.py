@@ -101,7 +101,7 @@ def send_commit_index(raft: RaftState, peers: Collection[str]) -> None:
     """Send the commit index to those of some peers that have not received it in an append."""
     committed = raft.log.committed
     for peer, progress in raft.progress.items():
-        if progress.commit_sent < committed and progress.match > progress.commit_sent and peer in peers:
+        if progress.lacks_commit(committed) and peer in peers:
             send_heartbeat(raft, peer, progress)
 
 
@@ -160,7 +160,7 @@ def has_more_to_send(raft: RaftState) -> bool:
     committed, last_index = raft.log.committed, raft.log.last_index
     for peer in raft.peers:
         progress = raft.progress[peer]
-        if progress.commit_sent < committed and progress.match > progress.commit_sent:
+        if progress.lacks_commit(committed):
             return True
         if progress.next <= last_index and not progress.is_paused:
             return True
@@ -206,6 +206,9 @@ def send_append(
     if (progress.is_heard and not progress.commit_holds) or needs_current_commit(progress, entries):
         progress.commit_sent = progress.append_commit = committed
         progress.is_heard = False
+    elif progress.commit_holds:
+        # A peer that is behind has been sent a commit index beyond its entries.
+        progress.append_commit = min(progress.append_commit, progress.commit_bound)
     commit_index, last_index = progress.append_commit, previous_index + len(entries)
     progress.may_commit(min(commit_index, last_index))
     raft.send(

@@ -621,12 +621,19 @@ class BlockedClients:
         if incarnation.startswith(self._ids.node):
             self._end_incarnation(incarnation, index)
             return
+        node = cast("Node", self._status.node)
+        if not node.has_commit_of_term:
+            return
         # If that node returns, it must learn of this entry together with those whose elements it puts back.
-        release = cast("Node", self._status.node).hold_commits(incarnation.partition(SEPARATOR)[0].decode())
+        release = node.hold_commits(incarnation.partition(SEPARATOR)[0].decode())
         caller = self._internal.new_session(0)
         # Another leader may have let that node apply more.
         caller.stays_here = True
         self._internal.ask(0, [[UNWAIT_NODE, incarnation, b"%d" % index]], lambda _replies: release(), caller)
+        if caller.holds:
+            # That node must not wait for the end of a pause. If it stays silent, ``tidy`` tries again.
+            caller.close()
+            release()
 
     def _end_incarnation(self, incarnation: bytes, index: int) -> None:
         self._internal.ask(0, [[UNWAIT_NODE, incarnation, b"%d" % index]], lambda _replies: None)

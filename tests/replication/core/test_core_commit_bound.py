@@ -52,6 +52,26 @@ def test_responding_peer_gets_entries_but_no_commits_while_they_are_held():
     assert commit_indexes(commit_one(raft)) == [3]
 
 
+def test_held_peer_that_waits_for_commits_gets_no_heartbeat_for_each_reply():
+    raft = established(node())
+    raft.awaiting_commits = lambda: ["n3"]
+    raft.progress["n3"].commit_holds = 1
+    acknowledge(raft, [("n3", message) for message in commit_one(raft)])
+    assert turn(raft) == []
+
+
+def test_held_peer_that_is_behind_cannot_commit_the_entries_that_it_catches_up_on():
+    raft = established(node(settings=PLAIN._replace(inflight_messages_max=1)))
+    progress = raft.progress["n3"]
+    first = commit_one(raft)
+    commit_one(raft)
+    raft.step("n3", HeartbeatReply(raft.term, 0))
+    assert commit_indexes(message for _, message in turn(raft)) == [3]
+    progress.commit_holds, bound = 1, progress.commit_bound
+    acknowledge(raft, [("n3", message) for message in first])
+    assert (commit_indexes(message for _, message in turn(raft)), progress.commit_bound) == ([bound], 2)
+
+
 @pytest.mark.parametrize("holds", [0, 1])
 def test_membership_change_always_travels_with_the_current_commit_index(holds):
     raft = established(node())

@@ -148,6 +148,20 @@ def test_leader_tells_a_node_of_no_commits_until_the_entry_that_declares_it_dead
     assert (clients.node.driver.held_peers, len(waits_of(clients.node))) == ([], 0)
 
 
+def test_paused_leader_declares_no_node_dead_and_so_withholds_no_commits(clients: Clients) -> None:
+    node = clients.node
+    say(clients, "d> CLIENT PAUSE 100000 WRITE")
+    declare_dead(clients)
+    assert node.driver.held_peers == []
+    say(clients, "d> CLIENT UNPAUSE")
+    assert len(waits_of(node)) == 1
+    for _ in range(2):
+        node.replica.blocked.tidy()
+        clients.settle()
+        node.now_s += 1
+    assert (node.driver.held_peers, len(waits_of(node))) == ([], 0)
+
+
 def test_deposed_leader_does_not_ask_its_successor_to_declare_a_node_dead(clients: Clients) -> None:
     node = clients.node
     declare_dead(clients)
