@@ -31,6 +31,7 @@ from kvservice.grpc.commands import (
     succeeded,
     ttl_ms,
 )
+from kvservice.grpc.convert import HEADER_BYTES, with_room_for_writes
 from kvservice.grpc.encoding import EncodedResponse
 from kvservice.grpc.lease_access import check_attach
 from kvservice.grpc.pipeline import Pipeline
@@ -40,6 +41,7 @@ from kvservice.grpc.status import InvalidField
 from kvservice.grpc.steps import Caller, Fields
 from kvservice.grpc.txn import txn
 from kvservice.grpc.versions import content_steps, version_steps
+from kvservice.protocol.reply_size import size_of
 from redan.kv.v1 import kv_pb2
 
 SET_CONDITIONS = {
@@ -234,7 +236,10 @@ class KeyValueService:
         command = txn(request, self._config, self._backend.table)
         reply = succeeded((yield caller.once(request, command)))
         has_held, values = list_of(reply)
-        self._backend.check_size(reply)
+        if size_of(reply) > (limit_bytes := self._config.grpc_max_message_bytes) - HEADER_BYTES:
+            branch = [command.args[:] for command in (request.success if has_held else request.failure)]
+            values = with_room_for_writes(self._backend.table, branch, values, limit_bytes)
+            self._backend.check_size(values)
         return {"succeeded": has_held, "values": values}
 
     async def pipeline(self, context: CallContext) -> None:

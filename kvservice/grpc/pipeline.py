@@ -31,6 +31,7 @@ from kvservice.errors import RedanError
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Decoder, Gate, send_headers
 from kvservice.grpc.commands import check_database, known, refusals
+from kvservice.grpc.convert import HEADER_BYTES
 from kvservice.grpc.encoding import BATCH, LONG_BYTES, encode_short_values, encode_values
 from kvservice.grpc.field_counts import strings_in
 from kvservice.grpc.front_context import FrontContext
@@ -51,8 +52,6 @@ COMMANDS_MAX: Final = 10_000
 """A larger batch would hold the event loop for more than 20 ms."""
 AT_ONCE_BYTES_MAX: Final = 64 * 1024
 """For a longer batch, waking the tasks costs next to nothing."""
-HEADER_BYTES: Final = 512
-"""Space reserved in a response for the fields other than the values."""
 REFUSAL_BYTES: Final = 512
 """The error of a refused command, which is kept until its response is written."""
 CHECK_SECONDS: Final = 0.5

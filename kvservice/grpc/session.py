@@ -19,7 +19,7 @@ from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.status import Timers, UniqueIds
 from kvservice.errors import DeadlinePassed, NoPermission, OutcomeUnknownError, RedanError
 from kvservice.grpc.commands import known
-from kvservice.grpc.convert import ReplyDropped
+from kvservice.grpc.convert import ReplyDropped, with_room_for_writes
 from kvservice.grpc.indexed_session import IndexedSession
 from kvservice.grpc.request_ids import Retry, once, owner_prefix
 from kvservice.grpc.unsent import SHORT_BYTES_MAX
@@ -246,12 +246,16 @@ class ApiSession(IndexedSession[Submitted]):
     def complete(self, submission: Submitted, replies: list[Reply]) -> None:
         """Complete a batch's future unless it was cancelled, and account for large replies."""
         self.answered_index = submission.index = self.index_of_completed(submission.commands, submission.index)
+        is_long = self.coming_bytes or size_of(replies) > SHORT_BYTES_MAX
+        if is_long and self.sends_pipelines:
+            node = self._this_node
+            replies = with_room_for_writes(node.table, submission.commands, replies, node.config.grpc_max_message_bytes)
         if not self.is_stopped:
             submission.commands = []
         if not submission.replies.done():
             # A copy, because a pipeline changes the list, and whoever has delivered it may still use it.
             submission.replies.set_result(replies[:])
-        if self.coming_bytes or size_of(replies) > SHORT_BYTES_MAX:
+        if is_long:
             self.keep(submission.replies, replies)
         if self.on_complete is not None:
             self.on_complete()

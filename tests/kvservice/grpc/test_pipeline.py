@@ -250,6 +250,25 @@ async def test_oversized_reply_in_grpc_pipeline_fails_only_that_command() -> Non
     assert response.values[1].error.reason == "REPLY_TOO_LARGE"
 
 
+@pytest.mark.parametrize("pop", ["GETDEL job", "EVAL return(redis.call('GETDEL',KEYS[1])) 1 job"])
+@pytest.mark.parametrize("request_id", ["", "id"])
+@pytest.mark.parametrize("is_txn", [False, True])
+async def test_reads_leave_room_in_the_response_for_what_a_write_has_removed(
+    pop: str, request_id: str, is_txn: bool
+) -> None:
+    async with serving(grpc_max_message_bytes=65536, value_bytes_max=40_000, key_bytes_max=100) as (_, client):
+        for key, length in ((b"k", 20_000), (b"job", 40_000)):
+            await client.kv.Set(kv_pb2.SetRequest(key=key, value=b"x" * length))
+        request = batch(1, "GET k", "GET k", pop, "EXISTS job")
+        if is_txn:
+            values = (await client.kv.Txn(kv_pb2.TxnRequest(success=request.commands, request_id=request_id))).values
+        else:
+            request.commands[2].request_id = request_id
+            values = (await converse(client, request))[0].values
+    assert [len(value.bulk) for value in values] == [20_000, 0, 40_000, 0]
+    assert [value.error.reason for value in values] == ["", "REPLY_TOO_LARGE", "", ""]
+
+
 async def test_oversized_key_or_value_in_grpc_pipeline_fails_only_that_command() -> None:
     async with serving(value_bytes_max=2000, key_bytes_max=100) as (_, client):
         [response] = await converse(client, batch(1, [b"SET", b"k", b"v" * 2001], [b"SET", b"k" * 101, b"v"], "GET k"))

@@ -104,6 +104,7 @@ def test_oversized_http_reply_names_its_limit_and_leaves_only_a_write_in_doubt(t
     with ClusterProcesses(tmp_path, 2, *limits) as cluster, cluster.leader().client() as client:
         for _ in range(count):
             client.rpush("k", "v" * 500_000)
+        client.set("job", "first")
         for node in cluster.running():
             with http_of(node) as http:
                 answers = [
@@ -111,9 +112,14 @@ def test_oversized_http_reply_names_its_limit_and_leaves_only_a_write_in_doubt(t
                     ("no", command(http, "EVAL_RO", "return redis.call(unpack(ARGV))", 0, *read)),
                     ("no", transaction(http, commands=[read])),
                     ("unknown", command(http, "EVAL", "return redis.call(unpack(ARGV))", 0, *read)),
-                    ("unknown", transaction(http, commands=[["INCR", "n"], read])),
                 ]
-                if count > 3:
+                with_write = transaction(http, commands=[read, ["SET", "job", "next", "GET"]])
+                if count <= 3:
+                    too_large, taken = with_write.json()["replies"]
+                    assert (too_large["error"]["code"], taken) == ("REPLY_TOO_LARGE", "first")
+                    client.set("job", "first")
+                else:
+                    answers.append(("unknown", with_write))
                     # A page has no limit of its own, and is dropped from the client buffers.
                     answers.append(("no", http.get("/v1/key?key=k")))
             for applied, answer in answers:
