@@ -474,9 +474,8 @@ class Machine:
         with budget.replaced(budget.bytes_max):
             [reply] = self.call(context, spec, [args], mode)
             reply_bytes = budget.bytes_max - budget.left
-        return (
-            reply if budget.settle(reply_bytes, sum(map(len, args)), before_bytes, self.memory.key_bytes) else DROPPED
-        )
+        is_kept = budget.settle(spec, reply_bytes, sum(map(len, args)), before_bytes, self.memory.key_bytes)
+        return reply if is_kept else DROPPED
 
     def discard_long_reply(self, spec: CommandSpec, reply: Reply) -> None:
         """Free the reply of a long write with pauses, because no client will get it."""

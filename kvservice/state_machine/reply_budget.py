@@ -5,6 +5,7 @@ reads are refused without being run. Its writes still run, because the log has t
 
 Data that only moves from the keys into replies needs no more memory, and would be lost with them. So what those writes
 remove is added to the budget again, and a write keeps a reply that is about as large as what it has removed.
+The replies of pops of very short elements are larger than that, and may take as much memory as the budget once more.
 
 An entry whose replies nobody waits for, as on a follower or at a restart, is applied with the budget NO_CLIENT: its
 reads are not run, and none of its replies is kept.
@@ -25,7 +26,7 @@ from kvservice.errors import RepliesTooLarge, WriteReplyDropped
 from kvservice.keyspace.database import Database
 from kvservice.protocol.reply import ErrorReply, Reply, Status
 from kvservice.protocol.reply_size import SHARED_BYTES_MIN, memory_of, size_of
-from kvservice.protocol.table import Args
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.large_replies import measure
 
 DEFAULT_BYTES: Final = 256 * 1024 * 1024
@@ -34,6 +35,8 @@ NO_CLIENT: Final = -(1 << 62)
 """Lower than any client's budget can fall."""
 SHORT_BYTES: Final = 256
 """A write's reply of this size takes about as much memory as its command."""
+MEMORY_PER_REPLY_BYTE: Final = 4
+"""A reply of very short elements takes up to this many times its estimated size."""
 SHORT_TYPES: Final = frozenset({int, float, bool, type(None), Status, ErrorReply})
 """Replies of these types take about as much memory as their commands, and are not counted."""
 
@@ -110,7 +113,9 @@ class ReplyBudget:
             size = memory_of(reply) if size > self.bytes_max >> 8 else size
         self.left -= size
 
-    def settle(self, reply_bytes: int, argument_bytes: int, before_bytes: int, after_bytes: int) -> bool:
+    def settle(
+        self, spec: CommandSpec, reply_bytes: int, argument_bytes: int, before_bytes: int, after_bytes: int
+    ) -> bool:
         """Account for a write that began with the budget used up; return whether its reply may be kept.
 
         ``before_bytes`` and ``after_bytes`` are what the keys took before and after it.
@@ -125,6 +130,16 @@ class ReplyBudget:
         # data that was there anyway.
         is_removed_data = reply_bytes <= removed_bytes * 3 // 2 and self.grown_bytes <= self.bytes_max
         is_kept = is_removed_data or reply_bytes <= SHORT_BYTES or self.left >= 0
+        if not is_kept and (after_bytes < before_bytes or _is_pop(spec)):
+            # Very short elements take far more memory in a reply than they have freed, so they count as new data.
+            grown_bytes = self.grown_bytes + reply_bytes * MEMORY_PER_REPLY_BYTE
+            if is_kept := grown_bytes <= self.bytes_max:
+                self.grown_bytes = grown_bytes
         if is_kept:
             self.left -= reply_bytes
         return is_kept
+
+
+def _is_pop(spec: CommandSpec) -> bool:
+    """Return whether a command is declared to return what it deletes. That need not free any memory."""
+    return any({"access", "delete"} <= set(flags.split()) for flags in (spec.counts_as or spec).key_access)

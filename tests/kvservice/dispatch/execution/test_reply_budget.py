@@ -113,6 +113,27 @@ def test_write_keeps_the_reply_with_what_it_has_removed(node, line, is_transacti
     assert replayed(node)[0].is_equal(node.machine)
 
 
+@pytest.mark.parametrize("count", [30, 400])
+@pytest.mark.parametrize(
+    ("fill", "pop"), [("RPUSH q", "LPOP q"), ("SADD q", "SPOP q"), ("ZADD q", "ZPOPMIN q")], ids=["list", "set", "zset"]
+)
+def test_pops_of_very_short_elements_keep_their_replies_behind_reads_that_use_up_the_budget(node, fill, pop, count):
+    words = " ".join(f"{number} {number}" for number in range(450))
+    node.run(node.peer(), f"{fill} {words}")
+    pops = [f"{pop} {count}"] * (400 // count)
+    replies = node.run(node.peer(), "MULTI", *["LRANGE list 0 -1"] * 6, *pops, "EXEC")[-1]
+    assert reasons(replies) == {"REPLIES_TOO_LARGE"}
+    assert all(len(reply) >= count for reply in replies[6:])
+    assert replayed(node)[0].is_equal(node.machine)
+
+
+def test_replies_of_very_short_elements_stay_within_memory_limit():
+    node = FakeNode(output_buffer_bytes_max=MB, value_bytes_max=1024, key_bytes_max=100)
+    node.run(node.peer(), *[f"RPUSH q{' a' * 1000}"] * 300)
+    replies = node.run(node.peer(), "MULTI", *["LPOP q 1000"] * 300, "EXEC")[-1]
+    assert sum(size_of(reply) for reply in replies if isinstance(reply, list)) < 2 * MB
+
+
 def test_transaction_that_deletes_what_it_has_read_gets_all_of_it(node):
     peer = node.peer()
     for number in range(TAKEN_COUNT):
