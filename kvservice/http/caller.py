@@ -217,6 +217,9 @@ class Caller(HttpToolsProtocol):
             self._head_bytes = 0
             if self.parser.should_upgrade():
                 return
+            # uvicorn fails on an absolute URL without a path.
+            if not self.url.startswith(b"/") and httptools.parse_url(self.url).path is None:
+                raise httptools.HttpParserError("the URL has no path")
             super().on_headers_complete()
         except (httptools.HttpParserError, UnicodeError) as error:
             self._refuse(f"invalid HTTP request: {error}")

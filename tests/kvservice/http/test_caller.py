@@ -110,6 +110,14 @@ async def test_request_without_a_host_is_told_so(plane):
     writer.close()
 
 
+@pytest.mark.parametrize("url", [b"http://a", b"http://a?b"])
+async def test_request_for_a_url_without_a_path_is_told_so(plane, url):
+    reader, writer = await asyncio.open_connection(*plane.address[:2])
+    writer.write(b"GET %b HTTP/1.1\r\nHost: a\r\n\r\n" % url)
+    assert re.fullmatch(rb"HTTP/1.1 400 .*the URL has no path\n", await reader.read(), re.DOTALL)
+    writer.close()
+
+
 async def test_head_gets_a_response_without_a_body(plane):
     reader, writer = await asyncio.open_connection(*plane.address[:2])
     writer.write(b"HEAD /a HTTP/1.1\r\nHost: a\r\n\r\n")
