@@ -54,7 +54,8 @@ cdef bint passes_check(Transport transport, const Command* command, Py_ssize_t s
         if front._passes_growth_check is None:
             front._passes_growth_check = front._growth_check(transport._db)
         passes = front._passes_growth_check
-        return passes is not None and passes(spec, args, collected_bytes(front) + size)
+        is_behind_move = transport._server != FRONT and transport._session.has_pending_move
+        return passes is not None and passes(spec, args, collected_bytes(front) + size, is_behind_move)
     inner.end = command.text
     for _ in range(command.text_size):
         cut_again(inner.end, command.end, specs, &inner)

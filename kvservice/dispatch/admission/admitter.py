@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from kvservice.commands.internal.transactions import Whole
 from kvservice.dispatch.admission.entry_sizes import too_long
+from kvservice.dispatch.admission.plain_commands import contains
 from kvservice.dispatch.admission.plain_port import refusal_on_plain_port
 from kvservice.dispatch.admission.replica_redirects import redirect_to_master
 from kvservice.dispatch.admission.rules import (
@@ -35,6 +36,7 @@ from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.execution.divergence import Divergence
 from kvservice.dispatch.execution.runner import Runner
 from kvservice.dispatch.internal_client import InternalSession
+from kvservice.dispatch.limits.growth import needs_length
 from kvservice.dispatch.limits.reserved_memory import LARGE_BYTES, NO_GROWTH, ReservedMemory, bytes_of
 from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.limits.write_limits import Growth
@@ -225,15 +227,20 @@ class Admitter:
             return self._defect(spec, defect)
         return None
 
-    def growth_of(self, db: int, spec: CommandSpec, args: Args) -> Growth:
-        """Estimate how an admitted command will change the sizes of keys."""
+    def growth_of(self, db: int, spec: CommandSpec, args: Args, *, follows_move: bool = False) -> Growth:
+        """Estimate how an admitted command will change the sizes of keys.
+
+        ``follows_move``: an unapplied write of the same client moves or copies data, which this one may extend.
+        """
         if not spec.is_write or spec.is_script:
             return NO_GROWTH
         try:
-            return self._reserved_memory.growth_of(db, spec, args)
+            growth = self._reserved_memory.growth_of(db, spec, args)
+            must_wait = follows_move and contains(self._table, spec, args, needs_length)
         except Exception as defect:
             self._defect(spec, defect)
             return NO_GROWTH
+        return growth._replace(needs_applied_keys=True) if must_wait else growth
 
     def refuse_if_too_large(self, spec: CommandSpec, args: Args, growth: Growth) -> tuple[CommandSpec, Args]:
         """Return a write that need not wait for room, or its refusal in its place."""

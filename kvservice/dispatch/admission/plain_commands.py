@@ -6,7 +6,7 @@ A *plain* command is admitted by its name, its number of arguments and its keys,
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvservice.commands.internal.request_ids import COMMAND_AT
@@ -42,6 +42,16 @@ def why_not_batched(spec: CommandSpec) -> str | None:
 def waits_for_batches(spec: CommandSpec) -> bool:
     """Return whether a command can share an entry with its neighbours only if none of them is batched."""
     return spec.is_script or spec.name == "select" or spec.name.endswith("subscribe")
+
+
+def contains(table: CommandTable, spec: CommandSpec, args: Args, is_wanted: Callable[[CommandSpec], bool]) -> bool:
+    """Return whether a command, or one that it wraps, is wanted."""
+    if spec.take_apart is None:
+        return is_wanted(spec)
+    if spec.inside is not None:
+        return table.may_have(spec.inside(args), is_wanted)
+    command = args[COMMAND_AT:]
+    return contains(table, table.spec_for(command), command, is_wanted)
 
 
 def is_allowed_at(spec: CommandSpec, level: int) -> bool:

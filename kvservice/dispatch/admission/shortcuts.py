@@ -24,7 +24,7 @@ from kvservice.dispatch.admission.plain_commands import is_allowed_at, is_plain,
 from kvservice.dispatch.admission.replica_redirects import is_for_master
 from kvservice.dispatch.batch import COMMAND_BYTES
 from kvservice.dispatch.clients.pauses import Pauses
-from kvservice.dispatch.limits.growth import GrowthCheck, StoredSizes, estimate_growth
+from kvservice.dispatch.limits.growth import GrowthCheck, StoredSizes, estimate_growth, needs_length
 from kvservice.dispatch.limits.reserved_memory import ReservedMemory, bytes_of
 from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.router import Router
@@ -302,7 +302,7 @@ class Shortcuts:
             for spec, prefixes in zip(specs, allowed, strict=True)
         ]
 
-    def growth_check(self, db: int) -> Callable[[CommandSpec, Args, int], bool] | None:
+    def growth_check(self, db: int) -> Callable[[CommandSpec, Args, int, bool], bool] | None:
         """Return ``GrowthCheck.passes`` for the writes that ``needs_check``; None if only the leader can tell.
 
         It is valid until memory is reserved or a command runs. Hot path.
@@ -339,7 +339,7 @@ class Shortcuts:
             if growth.added_bytes > SHORT_BYTES_MAX or growth.needs_applied_keys or (growth.copies and follows_move):
                 return False
             for spec, args in commands:
-                if spec.begin is not None and spec.may_be_long(args):
+                if (spec.begin is not None and spec.may_be_long(args)) or (follows_move and needs_length(spec)):
                     return False
                 if spec.makes_collection and not _has_short_inputs(spec, args, reserved.sizes_in(db)):
                     return False

@@ -12,6 +12,7 @@ cdef class PredictedSizes(StoredSizes):
     cdef public object databases
     cdef public dict own
     cdef public bint are_databases_mixed, has_looked_inside
+    cdef public Py_ssize_t swappable_count
     cdef list _layers
     cdef object _added_bytes
     cdef dict _largest
@@ -29,5 +30,5 @@ cdef class GrowthCheck:
 
 cdef _stored_bytes(db, key)
 
-@cython.locals(is_uncertain=bint, mixes_databases=bint)
+@cython.locals(is_uncertain=bint, has_swapped=bint, mixes_databases=bint)
 cpdef estimate_growth(PredictedSizes sizes, commands)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvservice.commands.base.growth import Extending
-from kvservice.commands.generic.keys import names_database
+from kvservice.commands.generic.keys import names_database, swapped_numbers
 from kvservice.dispatch.batch import COMMAND_BYTES
 from kvservice.dispatch.limits.write_limits import Growth, Place
 from kvservice.errors import RequestError
@@ -40,6 +40,11 @@ def excess_bytes_max(limit_bytes: int, process_bytes: int) -> int:
 def grows_string(spec: CommandSpec) -> bool:
     """Return whether what a command adds is part of a string that it changes in place."""
     return spec.group in STRING_GROUPS
+
+
+def needs_length(spec: CommandSpec) -> bool:
+    """Return whether a command makes a string longer by any amount, so that its check needs the present length."""
+    return spec.name == "append"
 
 
 class StoredSizes:
@@ -82,6 +87,8 @@ class PredictedSizes(StoredSizes):
         self.are_databases_mixed = False
         """Whether a command has taken keys to another database. A name then stands for its largest value in any."""
         self.has_looked_inside = False
+        self.swappable_count = 0
+        """A SWAPDB of lower numbers is certain to succeed if any command runs. Any other one may or may not."""
         self._layers = [self.own, *in_flight]
         self._added_bytes = 0
         self._largest: dict[bytes, int] = {}
@@ -137,6 +144,22 @@ class PredictedSizes(StoredSizes):
         self._added_bytes += more
         return more
 
+    def swap(self, args: Args) -> bool:
+        """Note a SWAPDB by exchanging ``databases``; return False instead if it is not certain to succeed."""
+        if (numbers := swapped_numbers(args, self.swappable_count)) is None:
+            return False
+        first, second = numbers
+        databases = [*self.databases]
+        selected = databases.index(self.db)
+        databases[first], databases[second] = databases[second], databases[first]
+        self.databases, self.db = databases, databases[selected]
+        return True
+
+    def own_after_swaps(self) -> dict[Place, int]:
+        """Return ``own`` with the numbers that the databases have by then."""
+        numbers = {db.index: number for number, db in enumerate(self.databases)}
+        return {(numbers[index], key): size for (index, key), size in self.own.items()}
+
     def mix(self, spec: CommandSpec, args: Args) -> None:
         """Note a command that takes keys to another database."""
         self.are_databases_mixed = True
@@ -163,12 +186,13 @@ class GrowthCheck:
         self._sizes = sizes
         self._string_bytes_max = string_bytes_max
 
-    def passes(self, spec: CommandSpec, args: Args, unsent_bytes: int) -> bool:
+    def passes(self, spec: CommandSpec, args: Args, unsent_bytes: int, is_behind_move: bool) -> bool:
         """Return whether a write is short, and adds no more than its own size. Hot path.
 
         ``unsent_bytes``: the size of the writes that the front has collected, up to the end of this one.
+        ``is_behind_move``: an unapplied write of the same client moves data, and may not be recorded.
         """
-        if spec.makes_collection:
+        if spec.makes_collection or (is_behind_move and needs_length(spec)):
             return False
         sizes_after = spec.sizes_after
         try:
@@ -197,8 +221,11 @@ def _stored_bytes(db: Database, key: bytes) -> int:
 def estimate_growth(sizes: PredictedSizes, commands: Sequence[tuple[CommandSpec, Args]]) -> Growth:
     """Return the growth that commands cause, one after the other."""
     added = largest = copies = to_string = 0
-    is_uncertain = False
+    is_uncertain = has_swapped = False
     for spec, args in commands:
+        if sizes.swappable_count and spec.name == "swapdb" and sizes.swap(args):
+            has_swapped = True
+            continue
         mixes_databases = (spec.crosses_databases or spec.name == "swapdb") and _mixes_databases(spec, args)
         if spec.name == "select":
             sizes.db = sizes.databases[logged_database(args)]
@@ -221,8 +248,9 @@ def estimate_growth(sizes: PredictedSizes, commands: Sequence[tuple[CommandSpec,
             is_uncertain |= spec.deny_oom and sizes.has_looked_inside
         if mixes_databases:
             sizes.mix(spec, args)
+    own = sizes.own_after_swaps() if has_swapped else sizes.own
     # Most writes in flight are not recorded. They may enlarge what is copied, or change the elements that were read.
-    return Growth(sizes.own, added, largest, copies, to_string, is_uncertain or copies > 1)
+    return Growth(own, added, largest, copies, to_string, is_uncertain or copies > 1)
 
 
 def _mixes_databases(spec: CommandSpec, args: Args) -> bool:

@@ -149,7 +149,11 @@ class ReservedMemory:
         commands = [*unwrapped(self._machine.table, spec, args)]
         if all(its_spec.sizes_after is None for its_spec, _command in commands):
             return NO_GROWTH
-        return estimate_growth(self.predicted(db), commands)
+        sizes = self.predicted(db)
+        # A Txn has two branches, of which only one runs.
+        if spec.group == "transactions":
+            sizes.swappable_count = min(self._machine.context.database_count, len(sizes.databases))
+        return estimate_growth(sizes, commands)
 
     def predicted(self, db: int, *, with_collected: bool = False) -> PredictedSizes:
         """Return the keys as they will be after the writes that are admitted already."""

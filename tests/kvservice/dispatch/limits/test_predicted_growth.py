@@ -9,7 +9,7 @@ import pytest
 
 from kvservice.commands.base.arguments import TOO_LONG
 from kvservice.commands.generic.dump import payload_of
-from kvservice.commands.internal import importing
+from kvservice.commands.internal import importing, txn
 from kvservice.commands.scripting import functions
 from kvservice.dispatch.limits.growth import StoredSizes
 from kvservice.keyspace.value_types import type_of
@@ -157,12 +157,36 @@ def test_copies_of_data_that_their_transaction_has_moved_are_counted(before):
     assert "OOM these commands would add" in node.say("MULTI", *before, *copies, "EXEC")
 
 
-@pytest.mark.parametrize("away", ["MOVE k {}", "SWAPDB 0 {}"])
-@pytest.mark.parametrize("write", ["BITOP NOT k big", "COPY big k", f"SETRANGE k {MB} x"])
+@pytest.mark.parametrize(
+    ("write", "away"),
+    [
+        *((write, "MOVE k {}") for write in ("BITOP NOT k big", "COPY big k", f"SETRANGE k {MB} x")),
+        (f"SETRANGE k {MB} x", "SWAPDB 0 {}"),
+    ],
+)
 def test_key_that_its_transaction_fills_again_after_it_has_left_the_database_is_counted_each_time(write, away):
     node = IndexedNode([b"SET", b"big", b"v" * MB], **SMALL_NODE)
     rounds = [line for db in range(1, 16) for line in (write, away.format(db))]
     assert "OOM these commands would add" in node.say("MULTI", *rounds, "EXEC")
+
+
+@pytest.mark.parametrize("write", ["BITOP NOT k big", "COPY big k"])
+def test_copies_of_a_key_that_its_transaction_takes_along_through_swapdb_are_counted_each_time(write):
+    node = IndexedNode([b"SET", b"big", b"v" * MB], **SMALL_NODE)
+    rounds = [
+        line for db in range(1, 16) for line in (write, f"SWAPDB 0 {db}", f"SELECT {db}", "MOVE big 0", "SELECT 0")
+    ]
+    assert "OOM these commands would add" in node.say("MULTI", *rounds, "EXEC")
+
+
+def test_swapdb_in_the_branch_that_a_txn_does_not_run_hides_no_copies():
+    node = IndexedNode([b"SET", b"big", b"v" * MB], **SMALL_NODE)
+    swap, copies = [b"SWAPDB", b"0", b"1"], [[b"COPY", b"big", b"k%d" % number] for number in range(40)]
+    whole = txn.composed([txn.Comparison(txn.ABSENT, b"big")], [*map(TABLE.spec_for, [swap, *copies])], [swap], copies)
+    replies = []
+    node.replica.client.ask(0, [whole], replies.extend)
+    node.until(lambda: replies)
+    assert b"OOM these commands would add" in replies[0].text
 
 
 @pytest.mark.parametrize("away", ["MOVE big 1", "MOVE other 1", "SWAPDB 0 1"])
@@ -200,6 +224,50 @@ def test_transaction_cannot_grow_a_string_beyond_the_limit_under_another_name_or
     node = IndexedNode(*writes, value_bytes_max=1024, key_bytes_max=100)
     assert TOO_LONG in node.say("MULTI", *before, "APPEND new 12345", "EXEC")
     assert node.say("MULTI", *before, "APPEND new 1234", "EXEC")[-1] == 1024
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        ["RENAME k new"],
+        ["COPY k new"],
+        ["BITOP OR new k"],
+        ["MULTI", "RENAME k new", "EXEC"],
+        ["SWAPDB 0 1"],
+        ["SELECT 1", "MOVE new 0", "SELECT 0"],
+    ],
+    ids=" ".join,
+)
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_pipeline_cannot_grow_a_string_beyond_the_limit_under_another_name(before, is_transaction):
+    writes = [f"SETRANGE k {MB - 5} x", "SELECT 1", f"SETRANGE new {MB - 5} x", "SELECT 0"]
+    for text, length in (("12345", MB - 4), ("1234", MB)):
+        node = IndexedNode(*writes, value_bytes_max=MB)
+        lines = [*before, *(["MULTI", f"APPEND new {text}", "EXEC"] if is_transaction else [f"APPEND new {text}"])]
+        node.submit(*lines, peer=(peer := node.peer()))
+        node.until(lambda node=node, peer=peer, lines=lines: node.fire_timers() or len(peer.replies) == len(lines))
+        assert node.say("STRLEN new") == length
+
+
+@pytest.mark.parametrize("follows_move", [False, True])
+def test_compiled_front_leaves_an_append_behind_a_pending_move_to_the_general_path(follows_move):
+    shortcuts, args = IndexedNode().replica.connections.shortcuts, [b"APPEND", b"k", b"v"]
+    spec = TABLE.spec_for(args)
+    assert shortcuts.growth_check(0)(spec, args, 0, follows_move) != follows_move
+    assert shortcuts.reserve_growth(0, [(spec, args)], 0, follows_move) != follows_move
+
+
+@pytest.mark.parametrize("write", ["SETBIT {0} 1 1", "RENAME {0} {0}2"])
+def test_keys_that_a_transaction_changes_in_place_after_swapdb_need_no_room(write):
+    node = IndexedNode(*[f"SETRANGE {key} {2 * MB} x" for key in "abc"], maxmemory=7 * MB)
+    assert len(node.say("MULTI", "SWAPDB 0 1", "SELECT 1", *map(write.format, "abc"), "EXEC")) == 5
+
+
+@pytest.mark.parametrize("swap", ["SWAPDB 0 16", "SWAPDB 0 -1", "SWAPDB 0 01", "SWAPDB 0 x", "SWAPDB 0 0"])
+def test_copies_of_data_that_a_failing_swapdb_leaves_in_place_are_counted(swap):
+    node = IndexedNode([b"SET", b"big", b"v" * MB], **SMALL_NODE)
+    copies = [f"COPY big k{number}" for number in range(40)]
+    assert "OOM these commands would add" in node.say("MULTI", swap, *copies, "EXEC")
 
 
 def test_copies_of_data_that_a_pending_write_moves_are_counted():
