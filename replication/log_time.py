@@ -5,8 +5,8 @@
 2. While the agreed time is behind log time, log time advances by the monotonic clock, 1% slower. So ``EX 2`` expires
    after 2.02 s, and the clocks catch up by an hour in four days. This holds across leader changes, since every
    node knows the last timestamp and when it arrived.
-3. If the agreed time jumps ahead by more than AHEAD_MS while the node runs, the jump is accepted only after DOUBT_MS.
-   Until then the monotonic clock extrapolates the old time, so a brief jump has no effect.
+3. If the agreed time jumps ahead, and beyond log time, by more than AHEAD_MS while the node runs, the jump is accepted
+   only after DOUBT_MS. Until then the monotonic clock extrapolates the old time, so a brief jump has no effect.
 4. While no majority agrees, the monotonic clock extrapolates the last agreed time, or else the last timestamp.
    An empty log begins at the earliest clock.
 5. Log time goes back only with an entry that the operator has asked for (``Node.set_time_back``). It does so on each
@@ -92,8 +92,8 @@ class LogTime:
 
     def _compare_clocks(self, wall_ms: int) -> int:
         monotonic_ms = self._monotonic_ms()
-        accepted_ms = self._accepted(wall_ms, monotonic_ms)
         slow_ms = max(self.last_ms, self._slow(monotonic_ms))
+        accepted_ms = self._accepted(wall_ms, monotonic_ms, slow_ms - monotonic_ms)
         if accepted_ms != wall_ms or wall_ms < slow_ms:
             self._trusted_until_ms = 0
             self.ahead_ms = 0
@@ -106,7 +106,7 @@ class LogTime:
         self._compared_ms, self._trusted_until_ms = wall_ms, wall_ms + COMPARE_MS
         return wall_ms
 
-    def _accepted(self, wall_ms: int, monotonic_ms: int) -> int:
+    def _accepted(self, wall_ms: int, monotonic_ms: int, log_offset_ms: int) -> int:
         """Return the agreed time, or its extrapolation (rules 3 and 4); 0 if only the log tells the time."""
         own_ms = wall_ms - monotonic_ms
         offset_ms = self._clocks.agreed_ms(own_ms, monotonic_ms)
@@ -117,7 +117,8 @@ class LogTime:
             if self.last_ms:
                 return 0
             return monotonic_ms + min(self._clocks.offsets_ms(own_ms, monotonic_ms).values(), default=own_ms)
-        if self._offset_ms is not None and offset_ms - self._offset_ms > AHEAD_MS:
+        # Delayed readings, as after a pause of this node, make the agreed time seem behind. Its return is no jump.
+        if self._offset_ms is not None and offset_ms - max(self._offset_ms, log_offset_ms) > AHEAD_MS:
             if self._ahead_since_ms is None:
                 self._ahead_since_ms = monotonic_ms
             if monotonic_ms - self._ahead_since_ms < DOUBT_MS:
