@@ -15,8 +15,8 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from multiprocessing.connection import wait
 from pathlib import Path
-from select import select
 from typing import Any, NamedTuple
 from urllib.request import urlopen
 
@@ -179,7 +179,7 @@ def stalling(node: NodeProcess, bytes_max: int) -> Iterator[str]:
     def relay(client: socket.socket) -> None:
         left = bytes_max
         with client, node.connect("grpc") as server, suppress(OSError):
-            while ready := select([client, server] if left > 0 else [client], [], [], TIMEOUT_S)[0]:
+            while ready := wait([client, server] if left > 0 else [client], TIMEOUT_S):
                 if not (content := ready[0].recv(1 << 16)):
                     return
                 (server if ready[0] is client else client).sendall(content)

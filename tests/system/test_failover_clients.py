@@ -12,8 +12,8 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from multiprocessing.connection import wait
 from pathlib import Path
-from select import select
 from typing import Any, Final, NamedTuple
 
 import pytest
@@ -178,7 +178,7 @@ def test_commands_sent_while_there_is_no_leader_wait_for_next_leader(tmp_path: P
                     one.sendall(command)
                 # The node reads input in order of arrival, so after this PING it has read all the commands.
                 assert follower.client().ping()
-                assert select(sockets, [], [], 0)[0] == []
+                assert wait(sockets, 0) == []
                 other.resume()
                 answers = [one.recv(100) for one in sockets]
             assert sorted(answers) == [b"$-1\r\n", *(b":%d\r\n" % number for number in range(1, 6))]

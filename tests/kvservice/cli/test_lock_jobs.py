@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import select
 import shlex
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from multiprocessing.connection import wait
 from pathlib import Path
 from uuid import uuid4
 
@@ -278,7 +278,7 @@ class Shell:
 
     def expect(self, text: str) -> None:
         def is_shown() -> bool:
-            while select.select([self._terminal], [], [], 0)[0]:
+            while wait([self._terminal], 0):
                 self._unread += os.read(self._terminal, 4096).decode()
             return text in self._unread
 
