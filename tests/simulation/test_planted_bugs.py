@@ -51,6 +51,7 @@ def test_simulation_that_detects_planted_bug_passes_without_it(seed: int, condit
 
 
 @pytest.mark.nightly
+@pytest.mark.uncompiled  # It forks, and so needs an interpreter without the threads of a worker.
 def test_planted_bug_that_only_raises_type_error_does_not_count_as_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     name = "acknowledges before durable"
     monkeypatch.setitem(PLANTED_BUGS, name, lambda: patch.object(follower, "send_acknowledgement", lambda: None))
@@ -61,6 +62,7 @@ def test_planted_bug_that_only_raises_type_error_does_not_count_as_detected(monk
 
 
 @pytest.mark.nightly
+@pytest.mark.uncompiled  # It forks, and so needs an interpreter without the threads of a worker.
 def test_planted_bug_counts_as_found_only_if_same_seed_passes_without_it() -> None:
     plant = PLANTED_BUGS["acknowledges alone"]
     progress, unplanted = search({"bug": Bug(plant, "quorum")}, range(3), 300, 1)
