@@ -93,7 +93,9 @@ class LogTime:
     def _compare_clocks(self, wall_ms: int) -> int:
         monotonic_ms = self._monotonic_ms()
         slow_ms = max(self.last_ms, self._slow(monotonic_ms))
-        accepted_ms = self._accepted(wall_ms, monotonic_ms, slow_ms - monotonic_ms)
+        # Long after the last timestamp, ``slow_ms`` is well behind the clock that log time has followed until then.
+        reached_offset_ms = max(slow_ms - monotonic_ms, self._compared[0] - self._compared[1])
+        accepted_ms = self._accepted(wall_ms, monotonic_ms, reached_offset_ms)
         if accepted_ms != wall_ms or wall_ms < slow_ms:
             self._trusted_until_ms = 0
             self.ahead_ms = 0
@@ -106,7 +108,7 @@ class LogTime:
         self._compared_ms, self._trusted_until_ms = wall_ms, wall_ms + COMPARE_MS
         return wall_ms
 
-    def _accepted(self, wall_ms: int, monotonic_ms: int, log_offset_ms: int) -> int:
+    def _accepted(self, wall_ms: int, monotonic_ms: int, reached_offset_ms: int) -> int:
         """Return the agreed time, or its extrapolation (rules 3 and 4); 0 if only the log tells the time."""
         own_ms = wall_ms - monotonic_ms
         offset_ms = self._clocks.agreed_ms(own_ms, monotonic_ms)
@@ -118,7 +120,7 @@ class LogTime:
                 return 0
             return monotonic_ms + min(self._clocks.offsets_ms(own_ms, monotonic_ms).values(), default=own_ms)
         # Delayed readings, as after a pause of this node, make the agreed time seem behind. Its return is no jump.
-        if self._offset_ms is not None and offset_ms - max(self._offset_ms, log_offset_ms) > AHEAD_MS:
+        if self._offset_ms is not None and offset_ms - max(self._offset_ms, reached_offset_ms) > AHEAD_MS:
             if self._ahead_since_ms is None:
                 self._ahead_since_ms = monotonic_ms
             if monotonic_ms - self._ahead_since_ms < DOUBT_MS:
@@ -169,6 +171,7 @@ class LogTime:
     def restart(self, stamp_ms: int) -> None:
         """Go on from a timestamp, whatever came before it."""
         self.last_ms, self._base = stamp_ms, (stamp_ms, self._monotonic_ms())
+        self._compared = self._base
         self._offset_ms, self._trusted_until_ms = None, 0
 
     def received(self, stamp_ms: int) -> None:

@@ -80,11 +80,12 @@ def test_jump_of_all_clocks_is_accepted_only_after_it_has_lasted():
     assert voter.error_after(1000) == YEAR_MS
 
 
-def test_readings_that_have_waited_for_a_paused_node_do_not_slow_the_log_time_once_fresh_ones_arrive():
+@pytest.mark.parametrize("pause_ms", [13_000, 300_000])
+def test_readings_that_have_waited_for_a_paused_node_do_not_slow_the_log_time_once_fresh_ones_arrive(pause_ms):
     voter = Voter(0, 0, 0)
     voter.error_after(1000)
-    voter.steady_ms += 13_000
-    voter.errors_ms = [0, -13_000, -13_000]
+    voter.steady_ms += pause_ms
+    voter.errors_ms = [0, -pause_ms, -pause_ms]
     voter.error_after()
     voter.errors_ms = [0, 0, 0]
     assert [voter.error_after(1000) for _ in range(3)] == [0, 0, 0]
