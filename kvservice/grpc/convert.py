@@ -94,7 +94,7 @@ def _only_reads(table: CommandTable, args: Args) -> bool:
         spec = table.spec_for(args)
     except RequestError:
         return True
-    return not (spec.is_write or spec.is_script)
+    return not spec.is_write
 
 
 def to_error(error: RedanError) -> kv_pb2.CommandError:

@@ -49,7 +49,7 @@ class ReplyBudget:
 
     __slots__ = (
         "_entry_bytes", "_entry_index", "_readers", "bytes_max", "expects_long", "grown_bytes", "kept_bytes",
-        "key_bytes", "left",
+        "key_bytes", "left", "short_pop_bytes",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -57,6 +57,8 @@ class ReplyBudget:
         """``left`` is negative once the budget is used up."""
         self.grown_bytes = 0
         """What writes have added to the keys beyond their arguments while the budget was used up, as SETRANGE can."""
+        self.short_pop_bytes = 0
+        """The memory of the replies of very short elements that were kept beyond the budget."""
         self.key_bytes: int | None = None
         """What the keys took after the last write that began with the budget used up."""
         self.expects_long = False
@@ -88,7 +90,7 @@ class ReplyBudget:
     def renew(self) -> None:
         """Reset the budget for the next client's commands."""
         self.left = self.bytes_max
-        self.grown_bytes = 0
+        self.grown_bytes = self.short_pop_bytes = 0
         self.key_bytes = None
 
     @contextmanager
@@ -132,9 +134,9 @@ class ReplyBudget:
         is_kept = is_removed_data or reply_bytes <= SHORT_BYTES or self.left >= 0
         if not is_kept and (after_bytes < before_bytes or _is_pop(spec)):
             # Very short elements take far more memory in a reply than they have freed, so they count as new data.
-            grown_bytes = self.grown_bytes + reply_bytes * MEMORY_PER_REPLY_BYTE
-            if is_kept := grown_bytes <= self.bytes_max:
-                self.grown_bytes = grown_bytes
+            short_pop_bytes = self.short_pop_bytes + reply_bytes * MEMORY_PER_REPLY_BYTE
+            if is_kept := self.grown_bytes + short_pop_bytes <= self.bytes_max:
+                self.short_pop_bytes = short_pop_bytes
         if is_kept:
             self.left -= reply_bytes
         return is_kept

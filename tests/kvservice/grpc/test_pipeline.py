@@ -253,13 +253,14 @@ async def test_oversized_reply_in_grpc_pipeline_fails_only_that_command() -> Non
 @pytest.mark.parametrize("pop", ["GETDEL job", "EVAL return(redis.call('GETDEL',KEYS[1])) 1 job"])
 @pytest.mark.parametrize("request_id", ["", "id"])
 @pytest.mark.parametrize("is_txn", [False, True])
+@pytest.mark.parametrize("read", ["GET k", "EVAL_RO return(redis.call('GET',KEYS[1])) 1 k"])
 async def test_reads_leave_room_in_the_response_for_what_a_write_has_removed(
-    pop: str, request_id: str, is_txn: bool
+    read: str, pop: str, request_id: str, is_txn: bool
 ) -> None:
     async with serving(grpc_max_message_bytes=65536, value_bytes_max=40_000, key_bytes_max=100) as (_, client):
         for key, length in ((b"k", 20_000), (b"job", 40_000)):
             await client.kv.Set(kv_pb2.SetRequest(key=key, value=b"x" * length))
-        request = batch(1, "GET k", "GET k", pop, "EXISTS job")
+        request = batch(1, read, read, pop, "EXISTS job")
         if is_txn:
             values = (await client.kv.Txn(kv_pb2.TxnRequest(success=request.commands, request_id=request_id))).values
         else:

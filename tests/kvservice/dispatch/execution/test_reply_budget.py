@@ -134,6 +134,13 @@ def test_replies_of_very_short_elements_stay_within_memory_limit():
     assert sum(size_of(reply) for reply in replies if isinstance(reply, list)) < 2 * MB
 
 
+def test_pops_of_very_short_elements_leave_the_allowance_for_a_large_value_that_is_removed():
+    node = FakeNode(output_buffer_bytes_max=MB, value_bytes_max=100_000, key_bytes_max=100)
+    node.run(node.peer(), *[f"RPUSH q{' a' * 1000}"] * 130, f"SET job {'x' * 90_000}")
+    writes = [*["LPOP q 1000"] * 130, "SETRANGE z 60000 x", "GETDEL job"]
+    assert node.run(node.peer(), "MULTI", *writes, "EXEC")[-1][-1] == b"x" * 90_000
+
+
 def test_transaction_that_deletes_what_it_has_read_gets_all_of_it(node):
     peer = node.peer()
     for number in range(TAKEN_COUNT):
