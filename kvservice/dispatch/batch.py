@@ -176,6 +176,8 @@ class CommandBatch(Protocol):
     writes: int
     """How many writes there are."""
     arrived_ns: int
+    ordered_ns: int
+    """The time of arrival for its calls. Retries are sorted by it, so it is later than that of any call before them."""
     counts: list[tuple[int, int]]
     """The number of each spec (dispatch/execution/command_batches), and how often it ran in the last ``run``."""
     answers: list[Reply]
@@ -334,5 +336,5 @@ class Batch(Struct, eq=False):
             for session, text in group.unfold():
                 specs, commands = unfolded(table, [*decode_commands(text)])
                 spec = specs[0] if len(set(specs)) == 1 else None
-                calls.append(Call(session, session.db, specs, commands, group.arrived_ns, spec))
+                calls.append(Call(session, session.db, specs, commands, group.ordered_ns, spec))
         self.calls = calls

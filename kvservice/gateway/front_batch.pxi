@@ -21,6 +21,7 @@ cdef class CommandBatch:
     cdef readonly Py_ssize_t reads
     cdef readonly Py_ssize_t writes
     cdef readonly object arrived_ns
+    cdef readonly object ordered_ns
     cdef readonly list counts
     """(spec number, count) pairs for the commands that have run."""
     cdef readonly list answers
@@ -74,9 +75,9 @@ cdef class CommandBatch:
         self.writes += 1
         return 0
 
-    cdef int _close(self, object arrived_ns) except -1:
+    cdef int _close(self, object arrived_ns, object ordered_ns) except -1:
         """Finish the batch."""
-        self.arrived_ns = arrived_ns
+        self.arrived_ns, self.ordered_ns = arrived_ns, ordered_ns
         self.payload = PyBytes_FromStringAndSize(self._writes.content, self._writes.size)
         return 0
 

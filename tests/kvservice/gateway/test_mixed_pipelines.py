@@ -163,3 +163,18 @@ def test_random_mixed_pipelines_get_the_replies_of_commands_that_are_sent_one_by
                 expected += run(python, theirs) if theirs.connection.holds else theirs.taken()
             # HELLO shows the client's id, which is the same on both nodes.
             assert run(front, ours) == expected, lines
+
+
+@pytest.mark.parametrize("other", OTHERS, ids=lambda other: other[:12])
+def test_commands_that_are_read_in_the_poll_that_hands_over_another_stay_behind_it_in_a_retry(node, other):
+    client = node.connect()
+    expected = node.ask(client, other) if ";" not in other else b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n:1\r\n"
+    # One pass for each poll, so that the second part arrives while the other command waits for the next one.
+    node.gate.poll_ns_max = 1
+    client.send(commands_of([*["INCR m"] * 7, other]))
+    client.send(commands_of(["INCR m"] * 7))
+    poll(node)
+    node.node.turn()
+    node.node.refuse(NotLeading(None))
+    counts = [b":%d\r\n" % number for number in range(1, 15)]
+    assert run(node, client) == b"".join([*counts[:7], expected, *counts[7:]])
