@@ -5,8 +5,9 @@
 2. While the agreed time is behind log time, log time advances by the monotonic clock, 1% slower. So ``EX 2`` expires
    after 2.02 s, and the clocks catch up by an hour in four days. This holds across leader changes, since every
    node knows the last timestamp and when it arrived.
-3. If the agreed time jumps ahead, and beyond log time, by more than AHEAD_MS while the node runs, the jump is accepted
-   only after DOUBT_MS. Until then the monotonic clock extrapolates the old time, so a brief jump has no effect.
+3. If the agreed time jumps ahead by more than AHEAD_MS while the node runs, the jump is accepted only after DOUBT_MS.
+   Until then the monotonic clock extrapolates the old time, so a brief jump has no effect. A return within DOUBT_MS
+   of a drop is no jump: readings that were delayed, as by a pause of this node, make the agreed time seem behind.
 4. While no majority agrees, the monotonic clock extrapolates the last agreed time, or else the last timestamp.
    An empty log begins at the earliest clock.
 5. Log time goes back only with an entry that the operator has asked for (``Node.set_time_back``). It does so on each
@@ -55,6 +56,7 @@ class LogTime:
         "_clocks",
         "_compared",
         "_compared_ms",
+        "_dropped",
         "_monotonic_ms",
         "_offset_ms",
         "_trusted_until_ms",
@@ -78,6 +80,8 @@ class LogTime:
         """The accepted time minus the monotonic clock; None until a majority of the current voters has agreed."""
         self._ahead_since_ms: int | None = None
         """The monotonic time at which the agreed time jumped ahead."""
+        self._dropped: tuple[int, int] | None = None
+        """The offset before its drop, and the monotonic time of that, for DOUBT_MS."""
         self._compared = self._base
         """Wall and monotonic time at the last comparison in which log time followed the wall clock."""
         self._compared_ms = self._trusted_until_ms = 0
@@ -92,10 +96,8 @@ class LogTime:
 
     def _compare_clocks(self, wall_ms: int) -> int:
         monotonic_ms = self._monotonic_ms()
+        accepted_ms = self._accepted(wall_ms, monotonic_ms)
         slow_ms = max(self.last_ms, self._slow(monotonic_ms))
-        # Long after the last timestamp, ``slow_ms`` is well behind the clock that log time has followed until then.
-        reached_offset_ms = max(slow_ms - monotonic_ms, self._compared[0] - self._compared[1])
-        accepted_ms = self._accepted(wall_ms, monotonic_ms, reached_offset_ms)
         if accepted_ms != wall_ms or wall_ms < slow_ms:
             self._trusted_until_ms = 0
             self.ahead_ms = 0
@@ -108,7 +110,7 @@ class LogTime:
         self._compared_ms, self._trusted_until_ms = wall_ms, wall_ms + COMPARE_MS
         return wall_ms
 
-    def _accepted(self, wall_ms: int, monotonic_ms: int, reached_offset_ms: int) -> int:
+    def _accepted(self, wall_ms: int, monotonic_ms: int) -> int:
         """Return the agreed time, or its extrapolation (rules 3 and 4); 0 if only the log tells the time."""
         own_ms = wall_ms - monotonic_ms
         offset_ms = self._clocks.agreed_ms(own_ms, monotonic_ms)
@@ -119,8 +121,9 @@ class LogTime:
             if self.last_ms:
                 return 0
             return monotonic_ms + min(self._clocks.offsets_ms(own_ms, monotonic_ms).values(), default=own_ms)
-        # Delayed readings, as after a pause of this node, make the agreed time seem behind. Its return is no jump.
-        if self._offset_ms is not None and offset_ms - max(self._offset_ms, reached_offset_ms) > AHEAD_MS:
+        self._note_drop(offset_ms, monotonic_ms)
+        is_return = self._dropped is not None and offset_ms - self._dropped[0] <= AHEAD_MS
+        if self._offset_ms is not None and offset_ms - self._offset_ms > AHEAD_MS and not is_return:
             if self._ahead_since_ms is None:
                 self._ahead_since_ms = monotonic_ms
             if monotonic_ms - self._ahead_since_ms < DOUBT_MS:
@@ -130,6 +133,13 @@ class LogTime:
         if not self._clocks.is_rough or (self._offset_ms is not None and offset_ms > self._offset_ms):
             self._offset_ms = offset_ms
         return monotonic_ms + offset_ms
+
+    def _note_drop(self, offset_ms: int, monotonic_ms: int) -> None:
+        """Remember the accepted offset if the agreed one is now far lower."""
+        if self._dropped is not None and monotonic_ms - self._dropped[1] >= DOUBT_MS:
+            self._dropped = None
+        if self._dropped is None and self._offset_ms is not None and self._offset_ms - offset_ms > AHEAD_MS:
+            self._dropped = self._offset_ms, monotonic_ms
 
     def _slow(self, monotonic_ms: int) -> int:
         """Return log time according to rule 2."""
@@ -171,7 +181,6 @@ class LogTime:
     def restart(self, stamp_ms: int) -> None:
         """Go on from a timestamp, whatever came before it."""
         self.last_ms, self._base = stamp_ms, (stamp_ms, self._monotonic_ms())
-        self._compared = self._base
         self._offset_ms, self._trusted_until_ms = None, 0
 
     def received(self, stamp_ms: int) -> None:

@@ -80,15 +80,33 @@ def test_jump_of_all_clocks_is_accepted_only_after_it_has_lasted():
     assert voter.error_after(1000) == YEAR_MS
 
 
+@pytest.mark.parametrize("own_ms", [0, 60_000])
 @pytest.mark.parametrize("pause_ms", [13_000, 300_000])
-def test_readings_that_have_waited_for_a_paused_node_do_not_slow_the_log_time_once_fresh_ones_arrive(pause_ms):
-    voter = Voter(0, 0, 0)
+def test_readings_that_have_waited_for_a_paused_node_do_not_slow_the_log_time_once_fresh_ones_arrive(pause_ms, own_ms):
+    voter = Voter(own_ms, 0, 0)
     voter.error_after(1000)
     voter.steady_ms += pause_ms
-    voter.errors_ms = [0, -pause_ms, -pause_ms]
+    voter.errors_ms = [own_ms, -pause_ms, -pause_ms]
     voter.error_after()
-    voter.errors_ms = [0, 0, 0]
+    voter.errors_ms = [own_ms, 0, 0]
     assert [voter.error_after(1000) for _ in range(3)] == [0, 0, 0]
+
+
+def test_jump_of_the_majority_is_doubted_also_by_a_node_whose_own_clock_is_far_ahead():
+    voter = Voter(YEAR_MS, 0, 0, last_ms=0)
+    voter.time.now_ms()
+    voter.error_after(2000)
+    voter.errors_ms = [YEAR_MS, DOWN_MS, DOWN_MS]
+    assert voter.error_after(2000) == 0
+
+
+def test_return_of_clocks_that_have_been_behind_for_long_is_doubted():
+    voter = Voter(0, 0, 0)
+    voter.error_after(1000)
+    voter.errors_ms = [-DOWN_MS] * 3
+    behind_ms = voter.error_after(1_000_000)
+    voter.errors_ms = [0, 0, 0]
+    assert voter.error_after(2000) <= behind_ms < 0
 
 
 def test_clock_that_is_minutes_behind_stops_counting_as_soon_as_a_closer_majority_is_heard():

@@ -175,6 +175,8 @@ def test_commands_that_are_read_in_the_poll_that_hands_over_another_stay_behind_
     client.send(commands_of(["INCR m"] * 7))
     poll(node)
     node.node.turn()
+    node.node.lead(None, node.node.driver.term + 1)
     node.node.refuse(NotLeading(None))
+    node.node.lead("n1", node.node.driver.term + 1, is_leader=True)
     counts = [b":%d\r\n" % number for number in range(1, 15)]
     assert run(node, client) == b"".join([*counts[:7], expected, *counts[7:]])
