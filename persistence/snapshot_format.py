@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from google_crc32c import extend, value
 
-FORMAT_VERSION = 9
+FORMAT_VERSION = 10
 """Version 2 has the configuration in the header; kvservice/state_machine/snapshot describes its chunks. Version 3 may
 hold data of feature level 2, and so on, so that an older program refuses the file by its version.
 """

@@ -24,22 +24,23 @@ that applies entries or reads stored data may ask for a lower level.
    what one write answers or SORT stores. Text queries are ranked by default. A retry carries its age, and is refused if
    its request id may have been forgotten; long replies are dropped before their ids. RESTORE reads every RDB version.
    Only the leader has the keys of WATCH.
+9. The level of 0.8.0. No entry or table needs it yet.
 """
 
 from typing import Final
 
 OLDEST_LEVEL: Final = 1
 """The level of a version that announces none, and of every cluster until it is raised."""
-OLDEST_SERVING_LEVEL: Final = 7
+OLDEST_SERVING_LEVEL: Final = 8
 """No data command is served, and no peer is accepted, below this level. The previous release must support it."""
-NEWEST_LEVEL: Final = 8
+NEWEST_LEVEL: Final = 9
 """What this version can read."""
 LEVEL_8: Final = 8
 """An entry is applied with the corrections of a level only if the log had reached that level before it."""
 
 ADVICE_FOR_OLD_RELEASES: Final = (
-    "Stop all nodes and start them with the new version, or first upgrade them one at a time to 0.6.0"
+    "Stop all nodes and start them with the new version, or first upgrade them one at a time to 0.7.0"
 )
 ADVICE_FOR_HELD_UPGRADES: Final = (
-    "Finish the held upgrade first: restart each node in turn with 0.6.0 and without feature_level_max"
+    "Finish the held upgrade first: restart each node in turn with 0.7.0 and without feature_level_max"
 )
