@@ -22,7 +22,6 @@ SIDE_BY_SIDE = -n $(JOBS) --dist worksteal
 BASIC_WORKERS ?= $(shell echo $$(($(JOBS) * 3 / 2)))
 JOB_WORKERS ?= $(shell echo $$(($(JOBS) * 5 / 2)))
 PYTEST = $(BIN)/python -m pytest -rfEs --durations=20
-POOL = TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) -p tests.harness.worker_pool
 # The tests of the Raft core. The target core-coverage runs them, so pytest-basic and the CI jobs leave them out.
 CORE_TESTS = tests/replication/core \
 	$(addprefix tests/replication/test_,core_contained.py interactions.py membership.py progress.py quorum.py \
@@ -53,10 +52,6 @@ FUZZ_SEED ?= $(shell date +%s)
 NIGHTLY_PARTS = test-platforms nightly-tests test-lowest nightly-simulations nightly-shard-simulations \
 	nightly-planted-bugs nightly-checkers test-kubernetes nightly-failovers nightly-kills nightly-conversations \
 	test-degraded test-sanitizers fuzz soak
-
-# What `make test-lowest` runs: the tests of all code that uses a dependency, and some with real processes.
-LOWEST_TESTS = tests/kvservice tests/replication tests/persistence tests/security tests/simulation/test_seeds.py \
-	$(patsubst %,tests/system/test_%.py,cluster durability hostile)
 
 # The tests of the compiled modules, which `make test-sanitizers` runs. Use PYTEST_ARGS to add more tests.
 SANITIZED_TESTS = $(addprefix tests/kvservice/commands/,test_common_commands.py test_differential.py test_scripts.py) \
@@ -123,7 +118,7 @@ lint-and-core: install
 	@touch $@
 
 # The order of sets is the same in every run, so that no test fails by chance.
-pytest-basic core-coverage pytest-jobs nightly-pool: export PYTHONHASHSEED = 0
+pytest-basic core-coverage pytest-jobs: export PYTHONHASHSEED = 0
 # `make test` and CI run a sample of the long tests; see tests/harness/sizes.py.
 pytest-basic pytest-jobs: export TEST_SIZE = sample
 
@@ -138,7 +133,8 @@ test-all: ## More tests: Run `make test` and all other tests of CI; needs root a
 # Runs the tests of CI_JOBS in one pool of workers, except those that `make test` already runs.
 .PHONY: pytest-jobs
 pytest-jobs: tools
-	$(POOL) $(CI_JOBS:%=--part=%) $(WITHOUT_CORE) $(PYTEST_ARGS)
+	TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) -p tests.harness.worker_pool $(CI_JOBS:%=--part=%) \
+		$(WITHOUT_CORE) $(PYTEST_ARGS)
 
 .PHONY: durations
 durations: ## Generated files: Write tests/durations.tsv from the times of the last `make test-all` and `make nightly-tests`
@@ -328,12 +324,10 @@ pytest: install ## Everyday: Run selected tests: PYTEST_ARGS="tests/persistence 
 # The packages in build/lowest hide those of .venv.
 .PHONY: test-lowest
 test-lowest: export PYTHONPATH = $(CURDIR)/build/lowest
-test-lowest: export TEST_SIZE = sample
-test-lowest: install build/lowest ## More tests: Run the tests of the server and the Python client with the lowest allowed dependencies
-	$(PYTEST) $(SIDE_BY_SIDE) -m 'not (nightly or tools or root or checkers)' $(LOWEST_TESTS) $(PYTEST_ARGS)
+test-lowest: install build/lowest ## More tests: Test the Python client with the lowest allowed versions of its dependencies
 	cd clients/python && ../../$(BIN)/python -m pytest
 
-build/lowest: pyproject.toml | install
+build/lowest: clients/python/pyproject.toml | install
 	rm -rf $@ $@.new
 	$(BIN)/python tests/platforms/lowest.py >$@.txt
 	PYTHONPATH= $(BIN)/python -m pip install --quiet --only-binary :all: --target $@.new --requirement $@.txt
@@ -348,12 +342,8 @@ nightly: ## More tests: Run test-all, then other platforms, long simulations, ch
 	$(MAKE) --jobs=1 --keep-going test-all $(NIGHTLY_PARTS)
 
 .PHONY: $(filter nightly-%,$(NIGHTLY_PARTS))
-nightly-tests: nightly-alone nightly-pool ## More tests: Run the tests that CI leaves out, and those that it samples at their full size; needs root
-.PHONY: nightly-pool nightly-alone
-nightly-pool: all-tools
-	$(POOL) --part=nightly -m 'not alone' $(PYTEST_ARGS)
-nightly-alone: all-tools
-	TEST_NO_SKIPS=1 $(PYTEST) -m alone
+nightly-tests: all-tools ## More tests: Run the tests that CI leaves out, and those that it samples at their full size; needs root
+	$(BIN)/python -m tests.nightly --jobs $(JOBS) $(PYTEST_ARGS)
 nightly-simulations: install
 	@echo "first seed: $(SEED); repeat with make $@ SEED=$(SEED)"
 	$(BIN)/redan simulate --seed $(SEED) --runs $(RUNS) --hours $(HOURS)

@@ -31,6 +31,8 @@ C_FILES: Final = Path("build", "cython")
 BINARIES: Final = Path("build", "modules")
 INSTALLED: Final = Path("build", "installed.json")
 """The digests of the sources from which the modules in the source tree were built."""
+C_STANDARD: Final = "-std=gnu2x"
+"""C23, for all C in this repository. gcc knows the spelling gnu23 only from version 14 on, and Debian 12 has 12."""
 
 
 def _files(*suffixes: str) -> list[Path]:
@@ -176,7 +178,8 @@ def _try_to_build(program: str, flags: list[str]) -> str | None:
     """Compile and link a C program. Return a digest of the result, which holds the compiler's version, or None."""
     with tempfile.TemporaryDirectory() as folder:
         built = Path(folder, "probe.so")
-        command = [*_compiler_command(), "-g0", "-I", sysconfig.get_path("include"), "-xc", "-", "-o", str(built)]
+        options = [C_STANDARD, "-g0", "-I", sysconfig.get_path("include")]
+        command = [*_compiler_command(), *options, "-xc", "-", "-o", str(built)]
         return None if _output_of(command + flags, program + "\n") is None else _digest_of(built)
 
 

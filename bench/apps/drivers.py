@@ -17,6 +17,7 @@ from typing import Final
 
 from bench.apps.loads import LIMITED_LOGIN, Load, steps_file
 from bench.lib.report import SCRATCH, TOOLS
+from compiled_modules import C_STANDARD
 
 HERE: Final = Path(__file__).parent
 BULLMQ: Final = TOOLS / "node_modules" / "bullmq"
@@ -89,8 +90,7 @@ def built(name: str, *flags: str, package: Path = HERE) -> Path:
         # Renamed into place, because another run may be executing the old one.
         with tempfile.TemporaryDirectory(dir=SCRATCH) as folder:
             made = Path(folder) / name
-            subprocess.run(
-                ["cc", "-O2", "-Wall", *flags, "-o", made, source, "-lm"], check=True, timeout=BUILD_SECONDS_MAX
-            )
+            command = ["cc", C_STANDARD, "-O2", "-Wall", *flags, "-o", made, source, "-lm"]
+            subprocess.run(command, check=True, timeout=BUILD_SECONDS_MAX)
             made.replace(program)
     return program

@@ -27,6 +27,7 @@ from bench.lib.interpreter import optimised_redan
 from bench.lib.report import REDIS_SERVER, SCRATCH
 from bench.lib.resp_client import encode
 from bench.lib.servers import free_port
+from compiled_modules import C_STANDARD
 
 HERE: Final = Path(__file__).resolve().parent
 NS_PER_MS: Final = 1_000_000
@@ -207,7 +208,8 @@ def started(
     with ExitStack() as stack:
         folder = Path(stack.enter_context(TemporaryDirectory(dir=SCRATCH)))
         library, defines = folder / "lockstep.so", ["-DWITH_CALLGRIND"] if callgrind else []
-        subprocess.run(["cc", "-O2", "-shared", "-fPIC", *defines, HERE / "lockstep.c", "-o", library], check=True)
+        options = [C_STANDARD, "-O2", "-shared", "-fPIC", *defines]
+        subprocess.run(["cc", *options, HERE / "lockstep.c", "-o", library], check=True)
         # Under valgrind a node binds its ports late. On an address of its own, nobody else takes them meanwhile.
         servers = Servers(stack, folder, f"127.0.0.{200 + os.getpid() % 50}", nodes)
         environment = os.environ | {"LOCKSTEP": str(folder), "LD_PRELOAD": str(library), "PYTHONHASHSEED": "0"}

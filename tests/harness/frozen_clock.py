@@ -13,6 +13,7 @@ import tempfile
 import time
 from pathlib import Path
 
+from compiled_modules import C_STANDARD
 from tests.harness.oracle import TIMEOUT_S, Oracle, Server
 from tests.harness.resp2 import bulk_of, parts_of
 
@@ -24,7 +25,8 @@ class FrozenOracle(Oracle):
         clock.write_bytes(struct.pack("q", now_ms))
         self._clock, self.now_ms = clock, now_ms
         try:
-            subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c")], check=True)
+            source = Path(__file__).with_suffix(".c")
+            subprocess.run(["cc", C_STANDARD, "-shared", "-fPIC", "-o", library, source], check=True)
             environment = {**os.environ, "LD_PRELOAD": str(library), "FROZEN_CLOCK": str(clock)}
             super().__init__(*options, server=server, environment=environment)
         except BaseException:

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from compiled_modules import C_STANDARD
 from persistence.disk import RealDisk
 from persistence.wal import Wal
 from tests.persistence.logs import SALT, SMALL, entry
@@ -106,7 +107,8 @@ def library(tmp_path_factory: pytest.TempPathFactory) -> Path:
         pytest.skip("there is no C compiler")
     folder = tmp_path_factory.mktemp("library")
     (folder / "calls.c").write_text(LIBRARY)
-    subprocess.run([compiler, "-shared", "-fPIC", "-o", folder / "calls.so", folder / "calls.c", "-ldl"], check=True)
+    options = [C_STANDARD, "-shared", "-fPIC"]
+    subprocess.run([compiler, *options, "-o", folder / "calls.so", folder / "calls.c", "-ldl"], check=True)
     return folder / "calls.so"
 
 

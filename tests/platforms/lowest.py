@@ -1,4 +1,4 @@
-"""Prints the lowest version of each dependency that pyproject.toml allows, as pip's requirements."""
+"""Prints the lowest version of each dependency that the Python client allows, as pip's requirements."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from packaging.requirements import Requirement
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def lowest_versions(project: Path = ROOT, table: str = "project", key: str = "dependencies") -> list[str]:
+def lowest_versions(project: Path, table: str = "project", key: str = "dependencies") -> list[str]:
     """Return NAME==VERSION for each requirement in a list of a project's pyproject.toml. Each has one lower bound."""
     pins = []
     for requirement in map(Requirement, tomllib.loads((project / "pyproject.toml").read_text())[table][key]):
@@ -20,4 +20,4 @@ def lowest_versions(project: Path = ROOT, table: str = "project", key: str = "de
 
 
 if __name__ == "__main__":
-    print(*lowest_versions(), sep="\n")
+    print(*lowest_versions(ROOT / "clients/python"), sep="\n")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from compiled_modules import C_FILES
+from compiled_modules import C_FILES, C_STANDARD
 from kvservice.scripting.host import IS_LUA_STATIC
 
 ROOT = Path(__file__).parents[3]
@@ -32,7 +32,7 @@ pytestmark = [
 def compile_library(source: Path, library: Path) -> Path:
     compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC"))
     folders = [f"-I{sysconfig.get_path('include')}", f"-I{ROOT / 'kvservice/scripting'}"]
-    flags = ["-shared", "-fPIC", "-fwrapv", "-Werror=implicit-function-declaration"]
+    flags = [C_STANDARD, "-shared", "-fPIC", "-fwrapv", "-Werror=implicit-function-declaration"]
     subprocess.run([*compiler, *flags, *folders, source, "-o", library], check=True)
     return library
 
