@@ -13,13 +13,13 @@ Order of a finished snapshot: chunks → footer → fsync → rename → fsync o
 """
 
 from collections.abc import Callable, Iterator
+from compression import zstd
 from contextlib import suppress
 from pathlib import Path
 from queue import SimpleQueue
 from threading import Thread
 from typing import NamedTuple, Self
 
-import zstandard
 from google_crc32c import value
 
 from persistence.disk import Disk
@@ -202,7 +202,7 @@ class SnapshotWriter:
         header, crc = encode_header(self.meta)
         disk.pwritev(handle, (header,), 0)
         offset = synced = len(header)
-        compress = zstandard.ZstdCompressor(level=ZSTD_LEVEL).compress
+        compressor = zstd.ZstdCompressor(level=ZSTD_LEVEL)
         chunks = 0
         while (item := self._queue.get()) is not None and not self._aborted:
             if isinstance(item, Exception):
@@ -213,7 +213,8 @@ class SnapshotWriter:
                 disk.pwritev(handle, (chunk_header, stored), offset)
                 self.stats = SnapshotStats(self._done_bytes, offset + CHUNK_HEADER_BYTES + len(stored), chunks)
                 return True
-            kind, stored = KIND_ZSTD, compress(item)
+            # A frame that is made in one call states the size of its content, without which 0.7.0 cannot export it.
+            kind, stored = KIND_ZSTD, compressor.compress(item, compressor.FLUSH_FRAME)
             if len(stored) >= len(item):
                 kind, stored = KIND_STORED, item
             chunk_header, crc = encode_chunk(kind, len(item), stored, crc)
@@ -264,14 +265,13 @@ class SnapshotReader:
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the chunks as they were put, each verified. After the last one `footer` is set. Raises `Damaged`."""
-        decompress = zstandard.ZstdDecompressor().decompress
         for offset, header, stored in self._stored_chunks():
             if header.kind == KIND_STORED:
                 raw = stored
             else:
                 try:
-                    raw = decompress(stored, max_output_size=header.raw_length)
-                except zstandard.ZstdError as error:
+                    raw = zstd.decompress(stored)
+                except zstd.ZstdError as error:
                     raise Damaged(str(self.path), offset, f"the chunk cannot be decompressed: {error}") from error
             if len(raw) != header.raw_length:
                 raise Damaged(str(self.path), offset, "the chunk does not have its stated length")

@@ -22,11 +22,11 @@ import json
 import re
 from bisect import insort
 from collections.abc import AsyncIterator, Sequence
+from compression import zstd
 from typing import Any, Final
 
 import google_crc32c
 import msgspec
-import zstandard
 
 from kvservice.backup.catalog import Catalog, Gap, LogFile, Snapshot
 from kvservice.backup.errors import BackupError, DamageError, StoreError
@@ -182,8 +182,8 @@ class Archive:
 
     def _entries(self, file: LogFile, content: bytes) -> list[Entry]:
         try:
-            cluster_id, entries = msgspec.msgpack.decode(zstandard.decompress(content), type=tuple[str, list[Entry]])
-        except (zstandard.ZstdError, msgspec.MsgspecError) as error:
+            cluster_id, entries = msgspec.msgpack.decode(zstd.decompress(content), type=tuple[str, list[Entry]])
+        except (zstd.ZstdError, msgspec.MsgspecError) as error:
             raise DamageError(f"{file.name} is damaged: {error}") from None
         if cluster_id != self.catalog.cluster_id:
             raise DamageError(f"{file.name} belongs to another cluster, {cluster_id}")
@@ -244,7 +244,7 @@ class Archive:
             command_name = raising(level)[0]
             if any(command_name in entry.payload for entry in entries):
                 self._level = level
-        content = zstandard.compress(msgspec.msgpack.encode((self.catalog.cluster_id, entries)), level=1)
+        content = zstd.compress(msgspec.msgpack.encode((self.catalog.cluster_id, entries)), level=1)
         name, last = _log_name(entries, content), entries[-1]
         await self.store.put(name, content)
         insort(self.catalog.log, LogFile(entries[0].index, last.index, last.stamp_ms, name, len(content)))

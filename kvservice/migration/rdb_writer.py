@@ -15,12 +15,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
+from compression import zstd
 from enum import Enum, auto
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
-
-import zstandard
 
 from kvservice.commands.generic.dump import CRC_64, crc64
 from kvservice.commands.internal.held_deadlines import held_ranks, release_fields, released
@@ -215,7 +214,6 @@ class RdbWriter:
 
 def converted(chunks: Iterable[tuple[ChunkHeader, bytes]], writer: RdbWriter) -> Iterator[bytes]:
     """Yield the bytes of the file for the next chunks of a snapshot, as its file stores them."""
-    decompress = zstandard.ZstdDecompressor().decompress
     for header, stored in chunks:
         if header.kind != KIND_FOOTER:
-            yield writer.convert(decompress(stored) if header.kind == KIND_ZSTD else stored)
+            yield writer.convert(zstd.decompress(stored) if header.kind == KIND_ZSTD else stored)

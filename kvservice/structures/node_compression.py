@@ -8,13 +8,13 @@ Cost (100 short entries): 20 us to compress, and less to decompress.
 
 from __future__ import annotations
 
+from compression.zstd import ZstdCompressor, ZstdDecompressor
 from functools import lru_cache
 from itertools import repeat
 from threading import local
 from typing import Final
 
 import msgspec
-from zstandard import ZstdCompressor, ZstdDecompressor
 
 from kvservice.structures.entries import node_content
 
@@ -25,25 +25,22 @@ CACHED_NODES: Final = 64
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
-class _Contexts(local):
-    """The library's contexts, which threads must not share."""
+class _Context(local):
+    """The library's context for compressing, which threads must not share. A decompressor reads only one frame."""
 
     def __init__(self) -> None:
         self.compress = ZstdCompressor(level=1).compress
-        self.decompress = ZstdDecompressor().decompress
 
 
-_contexts: Final = _Contexts()
+_context: Final = _Context()
 
 
 def compressed(ids: list[int], bodies: list[bytes]) -> bytes:
     """Return the entries of a node as one string."""
-    content = _contexts.compress(_encode(([*map(int.to_bytes, ids, repeat(ID_BYTES))], bodies)))
-    # The library's result keeps the room that it had reserved for the worst case.
-    return bytes(memoryview(content))
+    return _context.compress(_encode(([*map(int.to_bytes, ids, repeat(ID_BYTES))], bodies)), ZstdCompressor.FLUSH_FRAME)
 
 
 @lru_cache(CACHED_NODES)
 def decompressed(content: bytes) -> tuple[list[int], list[bytes]]:
     """Return the ids and bodies of a node. The caller must not change them."""
-    return node_content(_contexts.decompress(content))
+    return node_content(ZstdDecompressor().decompress(content))

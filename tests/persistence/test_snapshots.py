@@ -1,9 +1,11 @@
 """Snapshot files: data round-trips, a crash leaves the old or the new snapshot, and any corrupt byte is detected."""
 
 import threading
+from compression import zstd
 from errno import EIO, ENOSPC
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
@@ -83,6 +85,32 @@ def test_snapshot_file_round_trips_chunks_metadata_and_footer(
     assert load(disk.after_power_cut(), path) == (meta, chunks, SnapshotFooter(len(chunks), 12345, digest))
     assert writer.stats.file_bytes == len(disk.content(path))
     assert writer.stats.raw_bytes == sum(map(len, chunks))
+
+
+def test_compressed_chunk_states_its_size_in_its_frame() -> None:
+    chunks = [b"short " * 20, b"several blocks " * 100_000]
+    disk, path = saved(chunks)
+    with SnapshotReader.open(path, disk) as reader:
+        frames = [stored for _offset, _header, stored in reader._stored_chunks()]
+    assert [zstd.get_frame_info(frame).decompressed_size for frame in frames] == [*map(len, chunks)]
+
+
+@pytest.mark.parametrize(
+    ("frame", "complaint"),
+    [
+        (b"no frame", "cannot be decompressed"),
+        (zstd.compress(CHUNKS[0])[:-1], "cannot be decompressed"),
+        (zstd.compress(CHUNKS[0] + b"more"), "does not have its stated length"),
+    ],
+    ids=["foreign", "truncated", "longer"],
+)
+def test_wrong_frame_under_a_valid_checksum_is_reported_as_corrupt(
+    frame: bytes, complaint: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(zstd, "ZstdCompressor", lambda level: Mock(compress=lambda *_: frame))
+    disk, path = saved(CHUNKS[:1])
+    with pytest.raises(Damaged, match=complaint):
+        load(disk, path)
 
 
 def test_snapshot_file_is_written_by_background_thread(tmp_path: Path) -> None:
