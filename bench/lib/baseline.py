@@ -1,7 +1,7 @@
 """Earlier commits to compare with. The usual one is the latest release.
 
-Guarantees: a commit that supports an older Python runs with that and with its own locked packages, as its image does.
-Any other runs with those of this checkout. Both sides have all compiled modules.
+Guarantees: a commit runs with its own version of Python and its own locked packages, as its image does. Both sides have
+all compiled modules.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Final
 from bench.lib.experiment import progress
 from bench.lib.report import ROOT
 
-COMMIT: Final = "9250549"
+COMMIT: Final = "a551832"
 
 
 class NoPythonError(Exception):
@@ -31,14 +31,14 @@ class NoPythonError(Exception):
 
 def built_baseline(checkout: Path | None) -> Path:
     """Return a built checkout of the release: the given one, or one that is made at the first call."""
-    return _checked(checkout.resolve() if checkout else _build(COMMIT))
+    return _checked(checkout.resolve() if checkout else built_checkout(COMMIT))
 
 
 def built_commit(revision: str) -> Path:
     """Return a built checkout of a commit, which is made at the first call."""
     # The folder is named after the hash, because a name such as HEAD~1 means another commit later.
     command = ["git", "rev-parse", "--verify", f"{revision}^{{commit}}"]
-    return _checked(_build(subprocess.check_output(command, cwd=ROOT, text=True)[: len(COMMIT)]))
+    return _checked(built_checkout(subprocess.check_output(command, cwd=ROOT, text=True)[: len(COMMIT)]))
 
 
 def _checked(checkout: Path) -> Path:
@@ -50,14 +50,14 @@ def _checked(checkout: Path) -> Path:
 
 def python_of(checkout: Path) -> str:
     """Return the interpreter that runs a checkout. An environment is made at the first call that needs it."""
-    version = _oldest_python(checkout)
-    if version == _oldest_python(ROOT):
+    version, pins = _oldest_python(checkout), _pins(checkout)
+    if (version, pins) == (_oldest_python(ROOT), _pins(ROOT)):
         return sys.executable
     # The system's is preferred: it is optimised, and it has os.RWF_DSYNC, which releases up to 0.6.0 need.
-    python = shutil.which(f"python{version}", path=os.defpath) or shutil.which(f"python{version}")
+    other = shutil.which(f"python{version}", path=os.defpath) or shutil.which(f"python{version}")
+    python = sys.executable if version == _oldest_python(ROOT) else other
     if python is None:
         raise NoPythonError(f"{checkout.name} runs on Python {version}, and python{version} is not in PATH")
-    pins = re.findall(r"^\S+==\S+", (checkout / "requirements.lock").read_text(), re.MULTILINE)
     pins += re.findall(r"^(?:cython|setuptools)==\S+", (checkout / "requirements-dev.lock").read_text(), re.MULTILINE)
     folder = ROOT / "build" / "environments" / f"{version}-{zlib.crc32(' '.join(pins).encode()):08x}"
     with _locked(folder):
@@ -67,6 +67,10 @@ def python_of(checkout: Path) -> str:
             subprocess.run([*pip, "install", "--quiet", "--no-deps", "--no-compile", *pins], check=True)
             (folder / "complete").touch()
     return str(folder / "bin" / "python")
+
+
+def _pins(checkout: Path) -> list[str]:
+    return re.findall(r"^\S+==\S+", (checkout / "requirements.lock").read_text(), re.MULTILINE)
 
 
 def _oldest_python(checkout: Path) -> str:
@@ -88,7 +92,8 @@ def running_from(checkout: Path) -> list[str]:
     return ["env", f"--chdir={checkout}", f"PYTHONPATH={os.pathsep.join(map(str, folders))}"]
 
 
-def _build(commit: str) -> Path:
+def built_checkout(commit: str) -> Path:
+    """Return a checkout of a hash with the modules that this machine can compile. The first call takes minutes."""
     folder = ROOT / "build" / f"baseline-{commit}"
     with _locked(folder):
         if not (folder / "complete").exists():
