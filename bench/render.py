@@ -2,8 +2,9 @@
 
 A page has the block NAME of ``blocks`` between ``<!-- figures: NAME -->`` and ``<!-- /figures -->``.
 
-Guarantees: rendering the same results again changes nothing, and no page is written from results that
-``bench.published.problems`` objects to. Leaves to the caller: the words around the tables.
+Guarantees: a figure stands in one table, and only the README's headlines and the chart repeat a few. Rendering the
+same results again changes nothing. No page is written from results that ``bench.published.problems`` objects to.
+Leaves to the caller: the words around the tables.
 """
 
 from __future__ import annotations
@@ -11,9 +12,11 @@ from __future__ import annotations
 import argparse
 import re
 import sys
+from statistics import median
 from typing import Final
 
 from bench.apps import tables as apps
+from bench.apps.loads import READS
 from bench.apps.picture import picture
 from bench.lib.comparison import figure_table
 from bench.lib.experiment import cell_text, progress, side_by_side, table_text
@@ -21,11 +24,11 @@ from bench.lib.report import ROOT, table
 from bench.published import PARTS, PUBLISHED, QUICK, Results, by_version, problems, read
 from bench.waits.jobs import JOBS
 
-PAGES: Final = ("README.md", "docs/reference/performance.md", "docs/guides/sizing.md")
+PAGES: Final = ("README.md", "docs/reference/performance.md")
 CHART: Final = "docs/reference/performance.svg"
-HEADLINE_INTERFACES: Final = ("RESP, 50 clients", "RESP, pipelines of 16", "RESP on three nodes, 50 clients")
-HEADLINE_DATA: Final = ("string of 64 B", "counter with TTL", "session, 400 B with TTL", "hash of 2 expiring fields")
-"""A quick run measures only some of these."""
+HEADLINE_LOADS: Final = {READS: "GETs", "set-1": "SETs", "bullmq": "BullMQ jobs"}
+PAUSE: Final = re.compile(r"Pause of writes after kill -9 of (?P<node>.+), ms")
+"""The measures of the part follower-lease that are shown with the failovers."""
 BUSY_CORES_MAX: Final = 0.25
 BLOCK: Final = re.compile(r"<!-- figures: (?P<name>[a-z-]+) -->\n.*?<!-- /figures -->", re.DOTALL)
 
@@ -47,21 +50,28 @@ def render_page(page: str, texts: dict[str, str]) -> str:
 def blocks(results: Results) -> dict[str, str]:
     """Return the Markdown of each block, by its name."""
     both = _both_sizes(results)
-    return {
+    # The table of read modes has every figure of GET on three nodes.
+    rest = {"series": [each for each in both["series"] if (each["load"], each["nodes"]) != (READS, 3)]}
+    by_data, by_size = results["memory"]["tables"]
+    [leases] = results["follower-lease"]["tables"]
+    composed = {
         "origin": origin(results),
         "chart": "![Rates and latencies of Redan and Redis, on one node and on three](performance.svg)",
-        "headline-rates": apps.headlines(both),
-        "headline-latencies": apps.headline_latencies(both),
-        "headline-costs": headline_costs(results),
-        "latency": apps.latencies(both),
+        "headlines": headlines(results),
+        "three-nodes": apps.beside_peers(rest, 3),
+        "latency": apps.latencies(rest),
         "read-modes": apps.read_modes(both),
-        "follower-lease-rates": apps.follower_lease_rates({"": both, ", with network delay": results["delay"]}),
+        "follower-lease-rates": apps.follower_lease_rates({"": rest, ", with network delay": results["delay"]}),
+        "follower-lease": table_text(leases | {"rows": [row for row in leases["rows"] if not PAUSE.match(row[0])]}),
+        "failover": failovers(results),
         "limited-user": apps.limited_user(both),
-        **{name: tables_of(results[name]) for name in PARTS if name not in ("waits", "memory")},
-        "memory": tables_of({"tables": results["memory"]["tables"][:1]}),
-        "sizing": tables_of({"tables": results["memory"]["tables"][1:]}),
+        # The worst cases have a table of their own, and the bytes of a key are in the table by data.
+        "breadth": "\n\n".join(_without_column(each, "Worst case") for each in results["breadth"]["tables"]),
+        "memory": table_text(by_data),
+        "sizing": _without_column(by_size, "Bytes a key"),
         "waits": waits(results["waits"]),
     }
+    return composed | {name: tables_of(results[name]) for name in PARTS if name not in composed}
 
 
 def tables_of(result: apps.Result) -> str:
@@ -73,16 +83,39 @@ def tables_of(result: apps.Result) -> str:
     return "\n\n".join(map(table_text, result["tables"]))
 
 
-def headline_costs(results: Results) -> str:
-    """Return the README's ratios of processor time over the whole command set, and of memory."""
-    by_interface = {row[0]: row for row in results["breadth"]["tables"][0]["rows"]}
-    by_data = {row[0].removesuffix(", bytes"): row[-1] for row in results["memory"]["tables"][0]["rows"]}
-    rows = []
-    for name in filter(by_interface.__contains__, HEADLINE_INTERFACES):
-        _, _, count, _, of_all, _ = by_interface[name]
-        rows.append([f"Processor time of {count} cases, {name}", cell_text(of_all)])
-    rows += [[f"Memory of a {name}", cell_text(by_data[name])] for name in HEADLINE_DATA if name in by_data]
-    return table(["Cost", "Ratio to Redis"], rows)
+def headlines(results: Results) -> str:
+    """Return the README's few lines of figures."""
+    facts = _facts({"one-node": results["one-node"]})
+    lines = [
+        "Redan {redan} / Redis {redis-server}, with every write synced to disk, and servers and clients on {cores} "
+        "cores:\n".format_map(facts)
+    ]
+    for nodes, size in apps.SIZES.items():
+        found = apps.pairs(_both_sizes(results), nodes)
+        rates = [
+            f"{side_by_side(median(side['rates']) for side in reversed(found[load]))} {jobs}"
+            for load, jobs in HEADLINE_LOADS.items()
+        ]
+        lines.append(f"- **{size}:** {', '.join(rates)} a second.")
+    pauses = {fault: medians.split(" / ")[-1] for fault, _, medians, _ in results["failover"]["tables"][0]["rows"]}
+    lines.append(
+        f"- **Failover:** Redan's writes resume {pauses['is killed']} ms after the leader is killed, "
+        f"and {pauses['goes silent']} ms after it goes silent."
+    )
+    return "\n".join(lines)
+
+
+def failovers(results: Results) -> str:
+    """Return the pauses of writes as one table: those beside etcd, and those that the part follower-lease adds."""
+    [beside_etcd] = results["failover"]["tables"]
+    rows = [[f"The leader {fault}", *map(cell_text, figures)] for fault, *figures in beside_etcd["rows"]]
+    for measure, _redis, default, leased, _local in results["follower-lease"]["tables"][0]["rows"]:
+        if pause := PAUSE.match(measure):
+            fault = f"{pause['node'].capitalize()} is killed"
+            for title, ms in ((fault, default), (f"{fault}, with `follower-lease`", leased)):
+                if title not in (row[0] for row in rows):
+                    rows.append([title, cell_text(None), side_by_side([None, ms]), cell_text(None)])
+    return table(["Fault", *beside_etcd["head"][1:]], rows)
 
 
 def waits(result: apps.Result) -> str:
@@ -115,6 +148,12 @@ def origin(results: Results) -> str:
     if busy := [name for name, environment in environments.items() if environment["busy_cores"] > BUSY_CORES_MAX]:
         text += f"\nThe machine had other work when these parts began: {', '.join(busy)}."
     return text
+
+
+def _without_column(content: apps.Result, name: str) -> str:
+    kept = [place for place, title in enumerate(content["head"]) if title != name]
+    head, *rows = ([row[place] for place in kept] for row in (content["head"], *content["rows"]))
+    return table_text(content | {"head": head, "rows": rows})
 
 
 def _facts(results: Results) -> dict[str, object]:

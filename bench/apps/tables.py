@@ -64,7 +64,7 @@ def pairs(result: Result, nodes: int) -> dict[str, tuple[Series, Series]]:
 
 
 def read_modes(result: Result) -> str:
-    """Return what a GET costs on three nodes, in each read mode."""
+    """Return the rate, the cost and the latencies of GET on three nodes, in each read mode."""
     redis = _find(result, READS, "redis", 3)
     sides = {
         "Redis, clients at the primary": redis,
@@ -73,14 +73,18 @@ def read_modes(result: Result) -> str:
         "`lease`, clients at the leader": _find(result, READS, "lease", 3, "leader"),
         "`follower-lease`, clients at all nodes": _find(result, READS, FOLLOWER_LEASE, 3),
     }
+    leased = sides["`lease`, clients at the leader"]
+    if not leased:
+        return ""
     rows: list[list[Cell]] = []
-    for title, series in sides.items() if _matching(result, product="lease") else ():
+    for title, series in sides.items():
         if series:
-            light = lightest_latency(series) if series["latency"] else None
-            latency = [light and light["rate"], _medians([light], "p50"), _medians([light], "p99")]
             ratio = None if series is redis else _ratio(series, redis)
+            loads = [series["latency"][share] for share in leased["latency"]]
+            latency = [side_by_side(median(load[what]) for what in PERCENTILES) for load in loads]
             rows.append([title, _medians([series], "rates"), ratio, _medians([series], "cpu_us"), *latency])
-    return _table(["GET", "Per second", "Ratio to Redis", "Processor, µs", "Arrivals/s", "p50, ms", "p99, ms"], rows)
+    arrivals = [f"p50 / p99 at {cell_text(load['rate'])}/s, ms" for load in leased["latency"].values()]
+    return _table(["GET", "Per second", "Ratio to Redis", "Processor, µs", *arrivals], rows)
 
 
 def follower_lease_rates(results: Mapping[str, Result]) -> str:
@@ -127,29 +131,6 @@ def follower_beside_leader(result: Result) -> str:
     return _table(["Load", "Per second: leader / follower", "Ratio", "Processor, µs"], rows)
 
 
-def headlines(result: Result) -> str:
-    """Return the ratios of the default mode's rates to those of Redis, for the README."""
-    rows: list[list[Cell]] = []
-    for name in dict.fromkeys(series["load"] for series in result["series"]):
-        row: list[Cell] = [LOADS[name].title]
-        for nodes in SIZES:
-            ours, theirs = _find(result, name, "redan", nodes), _find(result, name, "redis", nodes)
-            row.append(f"{median(_ratios(ours, theirs)):.2f}" if ours and theirs else None)
-        rows.append(row)
-    return _table(["Ratio to Redis", *SIZES.values()], rows)
-
-
-def headline_latencies(result: Result) -> str:
-    """Return the latency of a read and of a write on three nodes, for the README."""
-    names = _names(result)
-    rows: list[list[Cell]] = []
-    for name in (READS, "set-1"):
-        sides = [lightest_latency(series) for product in names if (series := _find(result, name, product, 3))]
-        figures = [side_by_side(median(side[what]) for what in PERCENTILES) for side in sides]
-        rows.append([f"{LOADS[name].title}, {cell_text(sides[0]['rate'])} a second", *figures])
-    return _table(["p50 / p99, ms", *names.values()], rows)
-
-
 def all_tables(result: Result) -> str:
     """Return every table that has rows, each under its title."""
     parts = {title: beside_peers(result, nodes) for nodes, title in SIZES.items()}
@@ -162,13 +143,9 @@ def all_tables(result: Result) -> str:
     return "\n\n".join(f"{title}:\n\n{text}" for title, text in parts.items() if text)
 
 
-def _names(result: Result) -> dict[str, str]:
-    names = {"redis": "Redis", "valkey": "Valkey", "redan": "Redan", FOLLOWER_LEASE: "`follower-lease`"}
-    return {product: name for product, name in names.items() if _matching(result, product=product)}
-
-
 def _servers(result: Result) -> dict[str, str]:
-    return {product: name for product, name in _names(result).items() if product != FOLLOWER_LEASE}
+    names = {"redis": "Redis", "valkey": "Valkey", "redan": "Redan"}
+    return {product: name for product, name in names.items() if _matching(result, product=product)}
 
 
 def _matching(result: Result, **wanted: object) -> list[Series]:

@@ -31,13 +31,24 @@ def results() -> Results:
             | {"load": load, "product": side, "rates": [6000 / ms], "local_percent": [90]}
             | {"latency": {"20%": {"rate": 200, "p50": [ms], "p99": [10 * ms]}}}
             for load, (side, ms) in product(
-                ("get-1", "set-1"), (("redis", nodes), ("redan", 2 * nodes), ("follower-lease", 4))
+                ("get-1", "set-1", "bullmq"), (("redis", nodes), ("redan", 2 * nodes), ("follower-lease", 4))
             )
         ]
-    made["delay"]["series"] = made["three-nodes"]["series"]
-    by_interface = [["RESP, 50 clients", "Redis", 184, 1.1, 1.3, "SET: 2"], ["HTTP", "RESP", 7, None, 24, "GET: 39"]]
-    made["breadth"]["tables"] = [{"title": "", "head": [*"abcdef"], "rows": by_interface}]
-    made["memory"]["tables"] = [{"title": "", "head": [*"abcd"], "rows": [["string of 64 B, bytes", 120, 90, 0.75]]}]
+    made["delay"]["series"] = list(made["three-nodes"]["series"])
+    made["three-nodes"]["series"].append(made["delay"]["series"][0] | {"product": "lease", "route": "leader"})
+    made["breadth"]["tables"] = [{"title": "", "head": ["Family", "Worst case"], "rows": [["sets", "SORT: 2"]]}]
+    made["memory"]["tables"] = [
+        {"title": "", "head": ["Data", "Redan"], "rows": [["string, bytes", 90]]},
+        {"title": "", "head": ["Data", "Bytes a key", "Resident, MiB"], "rows": [["string", 95, 200]]},
+    ]
+    faults = [["is killed", 10, "900 / 70", "990 / 80"], ["goes silent", 10, "800 / 400", "880 / 500"]]
+    made["failover"]["tables"] = [{"head": ["The leader", "Times", "Median", "Longest"], "rows": faults}]
+    measures = [
+        ["Commands per s", 3, 1, 2, "100%"],
+        ["Pause of writes after kill -9 of the leader, ms", None, 40, 120, "100%"],
+        ["Pause of writes after kill -9 of a follower, ms", None, 8, 100, "100%"],
+    ]
+    made["follower-lease"]["tables"] = [{"title": "", "head": [*"abcde"], "rows": measures}]
     made["waits"]["tables"] = [{"rows": [["multi", 1, 2, 10, 20]]}, {"rows": [["multi", 3, 4, 30, 40]]}]
     return made
 
@@ -99,25 +110,54 @@ def test_inserting_benchmark_results_into_docs_changes_only_text_between_markers
     assert render.render_page(page.format("old") * 2, {"speed": "new"}) == page.format("new") * 2
 
 
-def test_readme_shows_latency_of_three_nodes_under_each_servers_name(results: Results) -> None:
-    lines = render.blocks(results)["headline-latencies"].splitlines()
-    head, _rule, get, _set = ([cell.strip() for cell in line.split("|")[2:-1]] for line in lines)
-    assert (head, get) == (["Redis", "Redan", "`follower-lease`"], ["3 / 30", "6 / 60", "4 / 40"])
+def rows_of(block):
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in block.splitlines()[2:]]
 
 
-def test_readme_shows_the_cost_of_all_cases_and_of_memory_as_ratios(results):
-    rows = render.blocks(results)["headline-costs"].splitlines()[2:]
-    assert [[cell.strip() for cell in row.split("|")[1:-1]] for row in rows] == [
-        ["Processor time of 184 cases, RESP, 50 clients", "1.3"],
-        ["Memory of a string of 64 B", "0.75"],
+def test_readme_shows_rates_of_redan_before_those_of_redis_and_its_own_pauses(results):
+    assert render.blocks(results)["headlines"].splitlines()[2:] == [
+        "- **One node:** 3,000 / 6,000 GETs, 3,000 / 6,000 SETs, 3,000 / 6,000 BullMQ jobs a second.",
+        "- **Three nodes:** 1,000 / 2,000 GETs, 1,000 / 2,000 SETs, 1,000 / 2,000 BullMQ jobs a second.",
+        "- **Failover:** Redan's writes resume 70 ms after the leader is killed, and 400 ms after it goes silent.",
     ]
+
+
+def test_get_on_three_nodes_stands_only_in_the_table_of_read_modes(results):
+    rows = {name: rows_of(block) for name, block in render.blocks(results).items()}
+    assert "GET" not in [row[0] for row in rows["three-nodes"] + rows["follower-lease-rates"]]
+    assert [row[1] for row in rows["latency"] if row[0] == "GET"] == ["1"]
+    assert rows["read-modes"][1] == [
+        "`linearizable`, clients at all nodes",
+        "1,000",
+        "0.50 (0.50 to 0.50)",
+        "1",
+        "6 / 60",
+    ]
+
+
+def test_pauses_of_writes_stand_only_in_the_table_of_failovers_and_each_once(results):
+    blocks = render.blocks(results)
+    assert [row[0] for row in rows_of(blocks["follower-lease"])] == ["Commands per s"]
+    assert [(row[0], row[2]) for row in rows_of(blocks["failover"])] == [
+        ("The leader is killed", "900 / 70"),
+        ("The leader goes silent", "800 / 400"),
+        ("The leader is killed, with `follower-lease`", "– / 120"),
+        ("A follower is killed", "– / 8"),
+        ("A follower is killed, with `follower-lease`", "– / 100"),
+    ]
+
+
+def test_columns_that_repeat_another_table_are_left_out(results):
+    blocks = render.blocks(results)
+    assert (rows_of(blocks["breadth"]), rows_of(blocks["sizing"])) == ([["sets"]], [["string", "200"]])
 
 
 def test_follower_leases_have_a_table_of_their_own(results: Results) -> None:
     blocks = render.blocks(results)
     assert not any("follower-lease" in blocks[name] for name in ("three-nodes", "latency", "delay"))
-    get = [cell.strip() for cell in blocks["follower-lease-rates"].splitlines()[2].split("|")[1:-1]]
-    assert get == ["GET", "1,500", "0.75 (0.75 to 0.75)", "1.50 (1.50 to 1.50)", "90", "1"]
+    assert ["SET", "1,500", "0.75 (0.75 to 0.75)", "1.50 (1.50 to 1.50)", "90", "1"] in rows_of(
+        blocks["follower-lease-rates"]
+    )
 
 
 def test_table_of_waits_shows_redis_one_node_and_three_nodes_in_that_order(results: Results) -> None:
