@@ -227,6 +227,14 @@ def test_throughput_figures_in_readme_appear_in_performance_docs() -> None:
     assert shown <= set(rate.findall((ROOT / "docs/reference/performance.md").read_text(encoding="utf-8")))
 
 
+def test_only_the_changelog_and_the_upgrade_guide_name_releases_before_the_latest() -> None:
+    changelog = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8")
+    released = re.findall(r"^(?:## \[|\| )(\d+\.\d+\.\d+)(?!] - Unreleased)", changelog, re.MULTILINE)
+    earlier = re.compile(rf"(?<![\d.])(?:{'|'.join(map(re.escape, released[1:]))})(?!\.?\d)")
+    pages = [path for path in DOCUMENTS if path.parent == ROOT or path.is_relative_to(ROOT / "docs")]
+    assert {path.name for path in pages if earlier.search(prose_of(path))} == {"CHANGELOG.md", "upgrade.md"}
+
+
 def test_settings_named_in_production_and_port_docs_exist() -> None:
     named = first_cells(section_of(RUN.with_name("cluster.md"), "Settings to review")) | first_cells(
         section_of(RUN, "Ports")
