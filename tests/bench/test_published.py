@@ -180,7 +180,7 @@ def test_benchmark_chart_draws_slower_server_with_shorter_bar_and_later_dot(resu
 def test_benchmark_run_continues_after_failed_part_and_can_repeat_it(
     is_quick: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    working = Part("bench.decisions.placement --quick", "")
+    working = Part("bench.waits.growth --keys 10000", "")
     parts = {"first": Part("bench.missing", ""), "second": working}
     monkeypatch.setattr(runner, "PARTS", parts)
     monkeypatch.setattr(runner, "unmet_requirements", lambda *_names, **_options: ())
