@@ -19,7 +19,7 @@ from google.protobuf.message import Message
 
 from kvservice.backup.catalog import Snapshot
 from kvservice.backup.errors import BackupError, MixedEndpointsError, NodeError, NotKeptError
-from kvservice.cluster.client import explained, naming
+from kvservice.cluster.client import ADVICE_FOR_OLD_CLUSTERS, explained, naming
 from kvservice.errors import WrongCluster
 from kvservice.settings.printable import printable
 from redan.backup.v1 import backup_pb2, backup_pb2_grpc
@@ -53,8 +53,6 @@ class Source:
         self.status = cluster_pb2.StatusResponse()
         """As of the last ``refresh``."""
         self.failures = 0
-        self._has_reconnected = False
-        """Whether the connection may be another one than that on which ``status`` was returned."""
         self._backup: Any = backup_pb2_grpc.BackupServiceStub(channel)
         self._cluster: Any = cluster_pb2_grpc.ClusterServiceStub(channel)
         self._metadata = metadata
@@ -74,9 +72,13 @@ class Source:
         return f"{self.status.node} ({'leader' if self.is_leader else 'follower'}, {self.endpoint})"
 
     async def refresh(self) -> None:
-        """Ask for the node's status."""
-        self.status = await self._ask_status()
-        self._has_reconnected = False
+        """Ask for the node's status. Refuse a node that would not check which cluster a call names."""
+        seconds = min(STATUS_SECONDS, self._timeout_seconds)
+        with self._mapping_errors():
+            status = await self._cluster.Status(cluster_pb2.StatusRequest(), metadata=self._metadata, timeout=seconds)
+        if not status.header.feature_level:
+            raise BackupError(f"{self.endpoint}: the node is older than 0.7.0. {ADVICE_FOR_OLD_CLUSTERS}")
+        self.status = status
 
     async def begin(self) -> int:
         """Wait until the node has every acknowledged write; return the index of an entry after them."""
@@ -127,35 +129,15 @@ class Source:
                         yield Entry(entry.term, index, entry.kind, entry.stamp_ms, b"".join(pieces))
                         index, pieces = index + 1, []
 
-    async def _ask_status(self) -> cluster_pb2.StatusResponse:
-        seconds = min(STATUS_SECONDS, self._timeout_seconds)
-        with self._mapping_errors():
-            status: cluster_pb2.StatusResponse = await self._cluster.Status(
-                cluster_pb2.StatusRequest(), metadata=self._metadata, timeout=seconds
-            )
-        return status
-
-    async def _require_same_cluster(self) -> None:
-        """Ask again who answers if the connection broke: gRPC reconnects to whatever is at the address then.
-
-        A node of 0.6.0 does not look at the id that a call names.
-        """
-        self._has_reconnected |= self.channel.get_state() is not grpc.ChannelConnectivity.READY
-        if self._has_reconnected and self.status.cluster_id:
-            self._require_cluster((await self._ask_status()).cluster_id)
-            self._has_reconnected = False
-
     def _require_cluster(self, cluster_id: str) -> None:
         if cluster_id != self.status.cluster_id:
             raise NodeError(f"{self.endpoint}: {OTHER_CLUSTER}")
 
     async def _call(self, method: Any, request: Message) -> Any:
-        await self._require_same_cluster()
         with self._mapping_errors():
             return await method(request, metadata=self._named, timeout=self._timeout_seconds)
 
     async def _stream(self, method: Any, request: Message) -> AsyncGenerator[Any]:
-        await self._require_same_cluster()
         call = method(request, metadata=self._named)
         try:
             while True:

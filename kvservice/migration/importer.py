@@ -45,7 +45,6 @@ from kvservice.state_machine.shard_plan import HOME
 from kvservice.state_machine.tables.imports import SILENT_SECONDS_MAX
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
-from replication.feature_level import LEVEL_8
 
 NO_FOLLOWING: Final = (
     "a server can be followed only into one shard; stop its writers and pass --no-follow, or import before "
@@ -328,10 +327,7 @@ class Importer:
             load = partial(
                 Loader, report=self.display.refusal, replaces=job.replaces, importer=importer, restores=job.restores
             )
-            loaders = {
-                number: load(target, stages=not importer and record.state_of(target).feature_level >= LEVEL_8)
-                for number, target in targets.items()
-            }
+            loaders = {number: load(target) for number, target in targets.items()}
             loader = ShardLoader(loaders, layout.plan.goal) if layout and layout.has_several else loaders[HOME]
             if job.progress.position and cluster.running is not None:
                 loaders[HOME].recorded, loaders[HOME].refused = job.progress, cluster.running.refused

@@ -49,9 +49,6 @@ NEWER_WEIGHT, NEWER_BYTES_MIN = 4, 512
 """A node takes 30 µs for a small hash with deadlines, so such keys count as larger, to keep a batch at about 15 ms.
 So do documents, which it has to parse."""
 NO_RESULTS: Final = "they have run, but the reply that lists those that failed was lost; check with --verify"
-CANNOT_STAGE: Final = (
-    "a large collection, which a cluster below feature level 8 cannot store in one step; finish the upgrade first"
-)
 
 
 class Loader:
@@ -64,13 +61,12 @@ class Loader:
         *,
         replaces: bool,
         importer: str = "",
-        stages: bool = False,
         restores: bool = False,
     ) -> None:
         # importer: the id in the cluster's record; empty if the import has no record.
-        # stages: whether large collections go through a staging key (commands/internal/importing).
         # restores: whether the keys return to a cluster in use, where it is normal that some of them exist.
-        self._stages = stages
+        self._stages = not importer
+        """Whether large collections go through a staging key (commands/internal/importing)."""
         self._restores = restores
         self._staging_key = b""
         self._target = target
@@ -197,10 +193,6 @@ class Loader:
 
     def _send_piece(self, piece: Piece) -> None:
         if self._skips_pieces and not piece.is_first:
-            return
-        if self._restores and not self._stages:
-            self._refuse(Refusal(piece.database, piece.key, CANNOT_STAGE))
-            self._skips_pieces = True
             return
         if self._stages and piece.is_first:
             self._staging_key = _staging_key_for(piece.key)

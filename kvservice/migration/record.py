@@ -44,10 +44,6 @@ def state_of(target: Target) -> pb.GetImportResponse:
     """Return the running import and the memory of one shard. Raise MigrationError, RedanError."""
     state: pb.GetImportResponse = target.call("GetImport", pb.GetImportRequest())
     if state.feature_level < OLDEST_SERVING_LEVEL:
-        # A node of 0.6.0 that is still loading answers with the level that it has replayed. A read waits for it.
-        target.key_counts()
-        state = target.call("GetImport", pb.GetImportRequest())
-    if state.feature_level < OLDEST_SERVING_LEVEL:
         raise MigrationError(f"the cluster is at feature level {state.feature_level}. {ADVICE_FOR_OLD_CLUSTERS}")
     return state
 

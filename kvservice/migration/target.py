@@ -1,7 +1,7 @@
 """The cluster that an import writes to: the Python client, extended with the calls of MigrationService.
 
 Guarantees: calls find the leader and are retried by the client's usual rules. They are safe from several threads.
-A retry has the age of its first attempt. Below feature level 8, a write of unknown outcome is not retried.
+A retry has the age of its first attempt.
 Leaves to the caller: setting a request id on each write that must not be applied twice.
 """
 

@@ -12,7 +12,6 @@ import pytest
 
 from kvservice.migration.target import Target
 from redan_client import Client
-from replication.feature_level import LEVEL_8
 from tests.harness.backups import back_up, redan, restored
 from tests.harness.process import ROOT, NodeProcess
 from tests.kvservice.backup.test_s3 import s3, server  # noqa: F401 - fixtures
@@ -202,13 +201,6 @@ def test_user_needs_permission_to_restore_every_key_and_no_more(node: Node, old:
         assert (ended.code, sorted(node("KEYS *"))) == (0, LARGE), ended.said
     finally:
         node("ACL DELUSER u")
-
-
-def test_cluster_below_level_8_takes_all_but_large_collections(old: Any, tmp_path: Path) -> None:
-    with NodeProcess(tmp_path, "--feature-level-max", str(LEVEL_8 - 1)) as process, closing(Node(process)) as node:
-        code, listed, said = node.redan("import", old[0], "--match", "cart:*")
-        assert (code, sorted(line.split('"')[1] for line in listed.splitlines())) == (4, LARGE), said
-        assert content_of(node) == {name: value for name, value in carts_in(old[2]).items() if name[2:] not in LARGE}
 
 
 @pytest.mark.parametrize(
