@@ -85,9 +85,6 @@ def pair_up(checkers: list[str], setups: list[str], count: int) -> list[tuple[st
 
 def checker_for(name: str, setup: str) -> str:
     """Return the checker itself if it can run in a setup, or else one that can."""
-    # Release 0.2.0 is known to fail on shared connections, and no write is retried below feature level 8.
-    if name in ("shared-connections", "retries") and "released_nodes" in ALL_SETUPS[setup]:
-        return "histories"
     return WITH_SHARDS.get(name, "histories") if "shards" in setup else name
 
 

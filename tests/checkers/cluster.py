@@ -257,8 +257,7 @@ class Cluster:
     def _read_mode(self, node: Node) -> str:
         if self.plan.switches_read_mode:
             return SWITCHED_READ_MODES[(node.machine + node.starts) % len(SWITCHED_READ_MODES)]
-        # The last release does not have that mode.
-        return "linearizable" if node.is_released and self.plan.read_mode == FOLLOWER_LEASE else self.plan.read_mode
+        return self.plan.read_mode
 
     def _flags(self, node: Node) -> list:
         flags = ["--name", node.name, "--data-dir", node.data_dir, "--read-mode", self._read_mode(node), *COMMON_FLAGS]

@@ -44,7 +44,6 @@ class Histories(Checker):
 
     def _flags(self) -> list[str]:
         flags = {"seed": self.plan.seed, "folder": self.cluster.folder, "clocks-are-right": self.plan.clocks_are_right}
-        flags["released-nodes"] = self.plan.released_nodes > 0
         flags["sharded"] = self.plan.shards > 1
         flags["readers"] = self.plan.read_mode == FOLLOWER_LEASE
         machines = [ports for shard in self.cluster.shards for ports in shard.machines]

@@ -7,8 +7,6 @@ from collections import Counter
 from tests.checkers.cluster import Cluster
 from tests.checkers.plan import FOLLOWER_LEASE, Report
 
-LEVEL_WITH_LEASES = 7
-
 
 class ReadCounter:
     """A node's counters end with its process, so a run collects them before and after each fault."""
@@ -24,9 +22,6 @@ class ReadCounter:
         for node in (node for shard in self._cluster.shards for node in shard.nodes):
             if "raft_local_reads" not in (info := node.info()):
                 continue
-            has_used_lease = int(info["raft_local_reads"]) or int(info["raft_holds_read_lease"])
-            if has_used_lease and int(level := info["redan_feature_level"]) < LEVEL_WITH_LEASES:
-                self._report.add_violation("lease before the upgrade", f"{node.name} at feature level {level}")
             role = "leader" if info["raft_role"] == "leader" else "followers"
             for kind, counts in (("local", self._report.local_reads), ("fallback", self._report.fallback_reads)):
                 key, total = (node.process.pid, kind), int(info[f"raft_{kind}_reads"])

@@ -11,7 +11,7 @@ from tests.kubernetes.drill import Drill
 from tests.kubernetes.namespace import ROOT, SECONDS_MAX, expect, wait_until
 from tests.kubernetes.release import NODES, QUICK, WAIT, Release, documented, image_values, is_ready
 
-RELEASED = "9250549"
+RELEASED = "a551832"
 STEPS = {}
 
 # Read on import, so that test_drill.py notices when a section gets more or fewer code blocks.
@@ -336,9 +336,7 @@ def upgrade_with_file(drill: Drill) -> None:
     release = install_released(drill)
     release.namespace.run("helm get values keys --all --output yaml >values.yaml")
     command = f"helm upgrade keys helm/redan --values values.yaml {image_values(drill.image)} {WAIT}"
-    with drill.under_writes(f"upgrade from {RELEASED} with a file of all its values; a removed one is refused"):
-        refused = release.namespace.attempt(f"{command} --set settings.cluster_enabled=auto")
-        expect("Set settings.cluster_enabled=no" in refused.stderr, f"auto was not refused: {refused.stderr}")
+    with drill.under_writes(f"upgrade from {RELEASED} with a file of all its values"):
         release.namespace.run(command)
         release.wait_until_healthy(3)
     with drill.under_writes("helm test"):

@@ -1,8 +1,10 @@
 """The programs of released commits, for tests that run them as real nodes.
 
-Guarantees: a release is taken from git once, into ``build/released``, and runs with the Python and the packages of its
-image. It uses its Python fallbacks, because building its compiled modules would take a minute. The test is skipped
-without the commit or that Python.
+    python -m tests.released.programs   compile the latest release now, so that no test has to wait for it
+
+Guarantees: a release is taken from git once, and runs with the Python and the packages of its image. From 0.7.0 on it
+is compiled, in ``build/baseline-COMMIT``, which takes minutes. An older one uses its Python fallbacks, in
+``build/released``. The test is skipped without the commit or that Python.
 Leaves to the caller: starting and stopping the node.
 """
 
@@ -19,11 +21,13 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from bench.lib.baseline import NoPythonError, python_of
+from bench.lib.baseline import NoPythonError, built_checkout, python_of
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.process import ROOT, NodeProcess
-from tests.released.releases import LEVELS
+from tests.released.releases import LATEST, LEVELS
 
+COMPILED_LEVEL: Final = 8
+"""From this feature level on, a release runs only with its compiled modules."""
 CHECKOUTS: Final = ROOT / "build" / "released"
 SOURCES: Final = (
     "kvservice",
@@ -59,22 +63,19 @@ TODAY: Final = Program(
 
 def released_program(commit: str) -> Program:
     """Return the program of a released commit."""
-    code = CHECKOUTS / commit
-    CHECKOUTS.mkdir(parents=True, exist_ok=True)
-    with (CHECKOUTS / f"{commit}.lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        complete = code / "complete"
-        if not complete.exists() or complete.read_text() != repr(SOURCES):
-            check_out(commit, code)
-            complete.write_text(repr(SOURCES))
+    if not is_in_git(commit):
+        pytest.skip(f"git is not installed, or has no {commit} here")
+    # A release that has not been added to this folder yet has the level of today.
+    level = LEVELS.get(commit, NEWEST_LEVEL)
     try:
+        code = built_checkout(commit) if level >= COMPILED_LEVEL else checked_out(commit)
         python = python_of(code)
     except NoPythonError as error:
         pytest.skip(str(error))
     python_path = os.pathsep.join(str(code / folder) for folder in ("proto", "clients/python"))
-    # A release from before there were compiled modules refuses the variable.
+    # A release without compiled modules, or without fallbacks, refuses the variable.
     compiled = "no" if (code / "persistence" / "compiled.py").exists() else None
-    return Program(code, python, {"PYTHONPATH": python_path, "REDAN_COMPILED": compiled}, LEVELS[commit])
+    return Program(code, python, {"PYTHONPATH": python_path, "REDAN_COMPILED": compiled}, level)
 
 
 def released_node(commit: str, folder: Path, *options: str) -> NodeProcess:
@@ -84,13 +85,30 @@ def released_node(commit: str, folder: Path, *options: str) -> NodeProcess:
     return node
 
 
-def check_out(commit: str, folder: Path) -> None:
-    """Put the sources of a commit into a folder."""
-    if not shutil.which("git"):
-        pytest.skip("git is not installed")
-    packed = subprocess.run(["git", "archive", commit, *SOURCES], cwd=ROOT, capture_output=True, check=False)
-    if packed.returncode:
-        pytest.skip(f"git has no {commit} here: {packed.stderr.decode().strip()}")
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir()
-    subprocess.run(["tar", "-x"], cwd=folder, input=packed.stdout, check=True)
+def is_in_git(commit: str) -> bool:
+    """Return whether git has a commit, which it does not in a shallow clone or a source archive."""
+    command = ["git", "cat-file", "-e", commit]
+    return bool(shutil.which("git")) and not subprocess.run(command, cwd=ROOT, capture_output=True).returncode
+
+
+def checked_out(commit: str) -> Path:
+    """Return a folder with the sources of a commit."""
+    code = CHECKOUTS / commit
+    CHECKOUTS.mkdir(parents=True, exist_ok=True)
+    with (CHECKOUTS / f"{commit}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        complete = code / "complete"
+        if not complete.exists() or complete.read_text() != repr(SOURCES):
+            shutil.rmtree(code, ignore_errors=True)
+            code.mkdir()
+            packed = subprocess.check_output(["git", "archive", commit, *SOURCES], cwd=ROOT)
+            subprocess.run(["tar", "-x"], cwd=code, input=packed, check=True)
+            complete.write_text(repr(SOURCES))
+    return code
+
+
+if __name__ == "__main__":
+    if is_in_git(LATEST):
+        released_program(LATEST)
+    else:
+        print(f"released: git has no {LATEST} here (the tests that run the latest release are skipped)")

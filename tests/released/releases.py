@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 import redis
 
+from replication.feature_level import OLDEST_SERVING_LEVEL
 from tests.harness.process import NodeProcess
 from tests.harness.sizes import nightly
 
@@ -35,9 +36,12 @@ LEVELS: Final = {
     "4df262d": 6,
     "5e4013e": 7,
     "9250549": 7,
+    "a551832": 8,
 }
 """The feature level of each release, oldest first."""
 LATEST: Final = [*LEVELS][-1]
+TOO_OLD: Final = [commit for commit, level in LEVELS.items() if level < OLDEST_SERVING_LEVEL][-1]
+"""The newest release that cannot be upgraded node by node."""
 NO_DEADLINE: Final = -1
 DATABASES: Final = 16
 # So many keys that differ are shown.

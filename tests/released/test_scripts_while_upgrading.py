@@ -38,19 +38,6 @@ def run_scripts(node, user, call, key):
     return positions
 
 
-def check_long_data_in_keys(cluster):
-    """A member of 0.4.0 refuses such a script, but applies its writes: the log has only those."""
-    counts = []
-    for node in cluster.running():
-        with node.client() as client:
-            pipeline = client.pipeline(transaction=False).delete("total")
-            pipeline.eval("return redis.call('INCRBY', KEYS[1], #KEYS[2])", 2, "total", "t" * 100_000)
-            _, reply, total = pipeline.get("total").execute(raise_on_error=False)
-        assert (reply, total) == (100_000, b"100000") or ("key-bytes-max" in str(reply) and total is None)
-        counts.append(total)
-    assert cluster.leader().name == "n1" or all(counts[1:])
-
-
 def test_scripts_run_exactly_once_in_mixed_version_cluster_under_old_and_new_leader(tmp_path):
     cluster = ClusterProcesses(tmp_path, 3)
     released_program(LATEST).is_run_by(cluster["n1"])
@@ -71,7 +58,6 @@ def test_scripts_run_exactly_once_in_mixed_version_cluster_under_old_and_new_lea
             assert len(positions) == len(clients) * ROUNDS * 6
             assert dict(enumerate(client.lrange(key, 0, -1), 1)) == positions
             assert cluster.leader().name == leader
-            check_long_data_in_keys(cluster)
         check_digests(cluster)
         for node in cluster.running():
             check_log(node)

@@ -18,10 +18,9 @@ from tests.harness.cluster_processes import LEVEL_VARIABLE, ClusterNode, Cluster
 from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.released.programs import TODAY, Program, released_program
-from tests.released.releases import HERE, LATEST, LEVELS, level_of, unpack
+from tests.released.releases import HERE, LATEST, LEVELS, TOO_OLD, level_of, unpack
 
 TOO_LOW = OLDEST_SERVING_LEVEL - 1
-TOO_OLD = [commit for commit, level in LEVELS.items() if level < OLDEST_SERVING_LEVEL][-1]
 
 
 def relaunch(node: ClusterNode, program: Program, level_max: int = 0) -> None:

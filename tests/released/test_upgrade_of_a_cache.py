@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from bench.lib.baseline import built_commit
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import REDIS_ERRORS, ClusterNode, ClusterProcesses, Writer, missing
 from tests.harness.process import POLL_S, TIMEOUT_S
@@ -23,7 +22,6 @@ MAXMEMORY = 8 << 20
 BATCH_KEYS = 400
 SHORT_LIVED_SHARE = 8
 TAGS = 200
-"""With few slots in use, the release's dicts take hardly more than what each key needs."""
 
 
 @contextmanager
@@ -73,11 +71,9 @@ def keys_when_full(cluster: ClusterProcesses, leader: ClusterNode) -> int:
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(1800)  # It may have to build the release.
-def test_upgraded_cache_keeps_as_many_keys_and_gains_room_at_the_new_level(tmp_path: Path) -> None:
-    # Without its compiled modules, the release counts more memory for the same keys.
+@pytest.mark.timeout(600)
+def test_upgraded_cache_keeps_as_many_keys_as_the_release(tmp_path: Path) -> None:
     old = released_program(LATEST)
-    old = old._replace(code=built_commit(LATEST), environment={**old.environment, "REDAN_COMPILED": None})
     options = "--maxmemory", str(MAXMEMORY), "--maxmemory-policy", "volatile-lru", "--enable-debug-command", "yes"
     cluster = ClusterProcesses(tmp_path, 3, *options)
     nodes = list(cluster.nodes.values())
@@ -97,9 +93,7 @@ def test_upgraded_cache_keeps_as_many_keys_and_gains_room_at_the_new_level(tmp_p
                 restart(node, TODAY)
                 cluster.until_all_applied()
             cluster.until(lambda: {level_of(node) for node in nodes} == {NEWEST_LEVEL}, "the newest level")
-            with nodes[0].client() as client:
-                cluster.until(lambda: client.dbsize() > 1.5 * released_keys, "more keys to fit", client.dbsize)
-            assert keys_when_full(cluster, nodes[0]) > 1.5 * released_keys
+            assert 0.95 < keys_when_full(cluster, nodes[0]) / released_keys < 1.4
             lasting = writer.stop()
         assert [missing(node, lasting) for node in nodes] == [[], [], []]
         check_digests(cluster)

@@ -15,13 +15,12 @@ import redis
 
 from redan.cluster.v1 import cluster_pb2
 from replication.feature_level import NEWEST_LEVEL
-from tests.harness.cluster_processes import REDIS_ERRORS, ClusterNode, ClusterProcesses, store
+from tests.harness.cluster_processes import LEVEL_VARIABLE, REDIS_ERRORS, ClusterNode, ClusterProcesses, store
 from tests.harness.oracle import Connection
 from tests.harness.process import POLL_S, TIMEOUT_S
 from tests.harness.resp2 import encode_command
-from tests.harness.sizes import first_in_ci
 from tests.released.programs import TODAY, released_program
-from tests.released.releases import LATEST, LEVELS, level_of
+from tests.released.releases import LATEST, level_of
 
 # The number of jobs to take, and of transactions to commit, between two steps of the upgrade.
 PROGRESS = 30
@@ -143,24 +142,38 @@ def check_log(node: ClusterNode) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("first", first_in_ci(["leader", "followers"]))
+@pytest.mark.parametrize(
+    ("first", "steps_back"),
+    [
+        ("leader", False),
+        pytest.param("followers", False, marks=pytest.mark.nightly),
+        pytest.param("leader", True, marks=pytest.mark.nightly),
+    ],
+)
 @pytest.mark.slow
-def test_rolling_upgrade_neither_loses_nor_repeats_queued_jobs_or_transactions(first: str, tmp_path: Path) -> None:
+def test_rolling_upgrade_neither_loses_nor_repeats_queued_jobs_or_transactions(
+    first: str, steps_back: bool, tmp_path: Path
+) -> None:
+    old = released_program(LATEST)
+    held = TODAY._replace(level=old.level, environment={**TODAY.environment, LEVEL_VARIABLE: str(old.level)})
+    programs = [held, old, TODAY] if steps_back else [TODAY]
     cluster = ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes")
     for node in cluster.nodes.values():
-        released_program(LATEST).is_run_by(node)
+        old.is_run_by(node)
     with cluster:
         with Load(cluster) as load:
             order = [*cluster.followers(), cluster.leader()]
             if first == "leader":
                 order.reverse()
-            for node, other in zip(order, order[1:] + order[:1], strict=True):
+            restarts = [*itertools.product(programs, zip(order, order[1:] + order[:1], strict=True))]
+            for program, (node, other) in restarts:
                 load.wait_for_progress()
-                assert {level_of(member) for member in order} == {LEVELS[LATEST]}
+                assert {level_of(member) for member in order} == {old.level}
                 with clients_that_wait_and_watch(cluster, other):
                     assert node.stop() == 0
                     check_log(node)
-                    TODAY.is_run_by(node)
+                    node.environment[LEVEL_VARIABLE] = None
+                    program.is_run_by(node)
                     node.start()
                     if first == "leader":
                         # This also covers an upgraded leader with old followers.
@@ -177,6 +190,7 @@ def test_rolling_upgrade_neither_loses_nor_repeats_queued_jobs_or_transactions(f
             with node.client() as client:
                 check_jobs(load, client)
                 check_transactions(load, client)
+                assert client.mget("account", "overwritten") == [b"%d" % len(restarts), None]
                 digests.add(client.execute_command("DEBUG", "DIGEST"))
         assert len(digests) == 1
 
@@ -196,7 +210,6 @@ def check_transactions(load: Load, client: redis.Redis) -> None:
     assert set(load.committed) <= set(counted)
     assert load.aborted
     assert set(load.aborted).isdisjoint(counted)
-    assert client.mget("account", "overwritten") == [b"3", None]
 
 
 def repeated(items: list[bytes]) -> list[bytes]:

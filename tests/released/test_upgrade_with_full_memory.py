@@ -11,19 +11,18 @@ from time import monotonic
 import pytest
 import redis
 
-from bench.lib.baseline import built_commit
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import TIMEOUT_S
 from tests.harness.waiting import until
-from tests.released.programs import TODAY, Program, released_program
+from tests.released.programs import TODAY, released_program
 from tests.released.releases import LATEST, level_of
 from tests.released.test_upgrade_under_load import check_log
 
 KEYS = 2000
 FREE_SHARE = 0.01
-MEASURING_SECONDS = 15
-"""A node of the release measures the dicts of all its slots within this time."""
+MEASURING_SECONDS = 2
+"""A node refreshes its estimate many times within this time."""
 WORDS = ["".join(letters) for letters in product("bdfgklmnprt", "aiou", repeat=3)]
 ON_HASHES = "SCHEMA group TAG id TAG number NUMERIC body TEXT"
 ON_DOCUMENTS = "ON JSON SCHEMA $.group AS group TAG $.id AS id TAG $.number AS number NUMERIC"
@@ -35,13 +34,6 @@ VARIANTS = {
 }
 """The definition, the vocabulary, and the number of words in a text."""
 QUERIES = [["*"], ["@group:{g3}"], ["-@group:{g3} @number:[10 40]"], ["*", "SORTBY", "number", "DESC"]]
-
-
-@pytest.fixture(scope="module")
-def release() -> Program:
-    """Return the latest release with its compiled modules, without which it counts more memory for the same keys."""
-    program = released_program(LATEST)
-    return program._replace(code=built_commit(LATEST), environment={**program.environment, "REDAN_COMPILED": None})
 
 
 def client_of(node: ClusterNode) -> redis.Redis:
@@ -86,11 +78,9 @@ def found_by(node: ClusterNode, query: list[str]) -> list[str]:
 
 
 @pytest.mark.nightly
-@pytest.mark.timeout(1800)  # The first one builds the release.
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_upgrade_of_a_nearly_full_cluster_evicts_no_key_and_keeps_its_index(
-    variant: str, release: Program, tmp_path: Path
-) -> None:
+def test_upgrade_of_a_nearly_full_cluster_evicts_no_key_and_keeps_its_index(variant: str, tmp_path: Path) -> None:
+    release = released_program(LATEST)
     definition, vocabulary, length = VARIANTS[variant]
     random = Random(0)
     texts = {f"item:{number}": random.choices(vocabulary, k=length) for number in range(KEYS)}

@@ -88,15 +88,10 @@ func readFlags(arguments []string) {
 	flags.BoolVar(&sharded, "sharded", false, "keep to the rules for shards: one slot for each command, and declared keys")
 	flags.BoolVar(&hasRedis8, "redis-8", false, "also use commands of Redis 8, which the first releases lack")
 	flags.BoolVar(&hasReaders, "readers", false, "add a client at each node that only reads registers")
-	hasRelease := flags.Bool("released-nodes", false, "whether some nodes run the last release")
 	hasDocuments := flags.Bool("documents", false, "also use documents and indexes")
 	flags.Parse(arguments)
 	if *hasDocuments {
 		workloads["documents"] = documents
-	}
-	if *hasRelease {
-		// A leader of 0.2.0 that is paused during a script counts the pause as the script's time, and refuses commands.
-		notAppliedPrefixes = append(notAppliedPrefixes, "BUSY")
 	}
 	if *cluster != "" {
 		clusterAddresses = strings.Split(*cluster, ",")
