@@ -58,7 +58,7 @@ ENV PATH=/opt/redan/bin:$PATH \
     REDAN_PEER_ADDR=[::]:7401 \
     REDAN_ADMIN_ADDR=[::]:7402
 # Labels come last, so that a new commit does not rebuild the other layers.
-ARG VERSION=0.7.0
+ARG VERSION=0.8.0
 ARG REVISION=""
 LABEL org.opencontainers.image.title="Redan" \
       org.opencontainers.image.description="A key-value service with the Redis API and the guarantees of a consensus log" \

@@ -2,8 +2,8 @@ apiVersion: v2
 name: redan
 description: A key-value service with the Redis API and the guarantees of a consensus log
 type: application
-version: 0.7.0
-appVersion: "0.7.0"
+version: 0.8.0
+appVersion: "0.8.0"
 kubeVersion: ">=1.29.0-0"
 keywords: [redis, key-value, raft, grpc, database]
 annotations:
@@ -13,4 +13,4 @@ annotations:
   artifacthub.io/prerelease: "true"
   artifacthub.io/changes: |
     - kind: changed
-      description: Runs Redan 0.7.0, which has feature level 8
+      description: Runs Redan 0.8.0, which has feature level 9

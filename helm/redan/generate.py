@@ -16,7 +16,7 @@ from typing import Any
 
 import yaml
 
-from kvservice.settings.config import REMOVED_SETTINGS, ROTATION_SETTINGS, SETTINGS
+from kvservice.settings.config import ROTATION_SETTINGS, SETTINGS
 from kvservice.settings.rows import Setting
 
 CHART = Path(__file__).resolve().parent
@@ -51,8 +51,6 @@ OWNED_ENDINGS = ("_addr",)
 FILES = ("peer_tls_cert", "peer_tls_key", "peer_tls_ca", "tls_cert", "tls_key", "tls_ca")
 # The parts of values.yaml that have grown since the first release; see redan.addDefaults in templates/_names.tpl.
 GROWN = ("shards", "removeShards", "peerTls", "clientTls", "users", "console", "service", "backup", "restore")
-# Choices that pass the schema, so that templates/_settings.tpl can refuse them with the step to take.
-REMOVED_CHOICES = {"cluster_enabled": ("auto",)}
 # What YAML makes of these choices when they have no quotes.
 YAML_BOOLEANS = {"yes": True, "no": False, "off": False}
 # Whole numbers beyond this lose digits on their way through YAML's floats.
@@ -112,7 +110,7 @@ def schema_of(setting: Setting) -> dict[str, Any]:
             }
         case "choice":
             # Unlike a pattern, a list lets Helm name the allowed values. It refuses a list with duplicates.
-            words = [*setting.choices, *REMOVED_CHOICES.get(setting.field, ())]
+            words = setting.choices
             spellings = [spell(word) for spell in (str, str.lower, str.upper, str.capitalize) for word in words]
             booleans = [boolean for word, boolean in YAML_BOOLEANS.items() if word in words]
             return {"enum": list(dict.fromkeys([*spellings, *booleans])), **described}
@@ -133,8 +131,6 @@ def generated() -> dict[Path, str]:
     schema_file, page_file = CHART / "values.schema.json", CHART / "VALUES.md"
     schema = json.loads(schema_file.read_text(encoding="utf-8"))
     schema["properties"]["settings"]["properties"] = settings_schema()
-    # These pass the schema too, for the same reason as REMOVED_CHOICES.
-    schema["properties"]["settings"]["patternProperties"] = {f"^{name}$": {} for name in REMOVED_SETTINGS}
     page = page_file.read_text(encoding="utf-8")
     before, begins, rest = page.partition(TABLE_BEGINS)
     _, ends, after = rest.partition(TABLE_ENDS)

@@ -41,7 +41,7 @@ def test_helm_upgrade_rejects_changed_volume_settings(values: str, words: str, t
 
 
 @pytest.mark.parametrize(
-    ("version", "is_refused"), [("0.1.0", True), ("0.4.0", True), ("0.6.0", False), ("0.10.0", False)]
+    ("version", "is_refused"), [("0.1.0", True), ("0.6.0", True), ("0.7.0", False), ("0.10.0", False)]
 )
 def test_helm_upgrade_from_too_old_a_release_is_refused_with_the_step(
     version: str, is_refused: bool, tmp_path: Path
@@ -49,9 +49,7 @@ def test_helm_upgrade_from_too_old_a_release_is_refused_with_the_step(
     stateful_set = one("StatefulSet")
     labels = stateful_set["metadata"]["labels"] | {"app.kubernetes.io/version": version}
     code, text = upgrade(tmp_path, {"StatefulSet": stateful_set | {"metadata": {"labels": labels}}}, "replicaCount=3")
-    assert (bool(code), "First upgrade it to the chart and the image of 0.6.0" in text) == (is_refused, is_refused), (
-        text
-    )
+    assert (bool(code), "go through the chart and the image of 0.7.0" in text) == (is_refused, is_refused), text
 
 
 @pytest.mark.parametrize("phase", ["Pending", "Bound"])

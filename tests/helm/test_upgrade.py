@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import subprocess
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -200,11 +202,33 @@ def test_helm_install_hook_validates_settings_and_environment_variables() -> Non
 
 
 def test_helm_hook_refuses_an_image_that_is_too_old_for_the_chart(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert prepare.IMAGE_LEVEL_MIN == OLDEST_SERVING_LEVEL
+    assert prepare.LEVEL_MIN == OLDEST_SERVING_LEVEL
     monkeypatch.setattr(prepare, "NEWEST_LEVEL", OLDEST_SERVING_LEVEL - 1)
     monkeypatch.setattr("sys.argv", ["prepare", "--settings="])
     with pytest.raises(SystemExit, match=r"Set image\.tag"):
         prepare.main()
+
+
+@pytest.mark.parametrize(
+    ("info", "is_refused"), [("redan_feature_level:7\r\n", True), ("redan_feature_level:8\r\n", False), ("", False)]
+)
+def test_helm_hook_refuses_a_cluster_below_the_oldest_level_before_it_changes_members(
+    info: str, is_refused: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    status = {"leader": "n-0", "nodes": [{**nodes("up")[0], "role": "leader"}]}
+    asked = []
+
+    def redan(*words: str, given: str = "") -> subprocess.CompletedProcess[str]:
+        asked.append(words[1])
+        return subprocess.CompletedProcess(words, 0, {"status": json.dumps(status), "exec": info}.get(words[1], ""), "")
+
+    monkeypatch.setattr(prepare, "redan", redan)
+    monkeypatch.setattr(prepare, "addresses_of", lambda _: ["127.0.0.1"])
+    where = ["--name=n", "--domain=peers", "--replicas=3", f"--replicas-file={tmp_path / 'replicas'}"]
+    monkeypatch.setattr("sys.argv", ["prepare", "--settings=", *where])
+    with pytest.raises(SystemExit, match=r"level 7.* 0\.7\.0") if is_refused else nullcontext():
+        prepare.main()
+    assert ("add" in asked) != is_refused
 
 
 def test_helm_hook_and_values_schema_agree_on_maximum_number_of_pods() -> None:

@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from helm.redan import generate
-from kvservice.settings.config import REMOVED_SETTINGS, SETTINGS
+from kvservice.settings.config import SETTINGS
 from kvservice.settings.sources import load_config
 from tests.helm.charts import (
     CHART,
@@ -64,10 +64,6 @@ def refusal(helm: str, *options: str) -> str:
         ("restore.existingClaim=x", ("restore needs replicaCount=1",)),
         ("restore.toIndex=5", ("need restore.existingClaim",)),
         ("settings.fsync=sometimes", ("fsync", "always")),
-        ("settings.cluster_enabled=auto", ("Set settings.cluster_enabled=no", "first set it to yes")),
-        ("settings.cluster_enabled=Auto", ("Set settings.cluster_enabled=no",)),
-        ("settings.shard_waits_at_start=false", ("has been removed", "redan ctl shard serve")),
-        ("settings.shard_waits_at_start=true", ("--reset-then-reuse-values --set settings.shard_waits_at_start=null",)),
         ("service.respPort=6390", ("service.respPort and service.clusterPort", "another port")),
         ("settings.databases=0", ("databases", "1")),
         ("persistence.retention.whenScaled=Keep", ("whenScaled", "Retain")),
@@ -116,10 +112,11 @@ def test_helm_schema_accepts_every_setting_and_choice_of_latest_release(tmp_path
         json.loads((chart / "values.schema.json").read_text())["properties"]["settings"]["properties"]
         for chart in (released_chart(tmp_path), CHART)
     )
-    assert released.keys() - today.keys() <= REMOVED_SETTINGS.keys()
+    assert released.keys() <= today.keys()
     lost = {
         (name, choice) for name in released.keys() & today.keys() for choice in released[name].get("enum", ())
-        if choice not in today[name]["enum"]
+        # The chart of 0.7.0 refused this one in a template.
+        if choice not in today[name]["enum"] and (name, str(choice).lower()) != ("cluster_enabled", "auto")
     }  # fmt: skip
     assert lost == set()
 

@@ -2,6 +2,7 @@
 
 Guarantees: nothing is changed unless all of these hold; otherwise the exit code is 1, with the reason:
     - this image is recent enough for the chart and accepts the new settings, and the nodes accept the new credentials;
+    - the cluster, if a leader answers, has reached a feature level that the chart's version serves;
     - if pods go, a leader answers, and enough of the pods that stay are ready voters;
     - replacing the pods one at a time keeps a majority that exists now;
     - for more shards, the cluster is prepared;
@@ -18,6 +19,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import socket
 import subprocess
 import sys
@@ -32,7 +34,7 @@ from replication.feature_level import NEWEST_LEVEL
 REFUSAL = Path("/run/check/refusal")  # written by check_credentials.py
 PEER_PORT = 7401
 PODS_MAX = 7
-IMAGE_LEVEL_MIN = 7  # a copy of OLDEST_SERVING_LEVEL, which the image of 0.6.0 lacks
+LEVEL_MIN = 8  # OLDEST_SERVING_LEVEL of the chart's version; an earlier image has a lower one
 LINGER_SECONDS = 60  # cluster clients such as Lettuce send to a retired shard until they refresh their map
 DNS_SECONDS = 40  # cluster DNS usually keeps the old address of a pod for 30 s
 COMMAND_SECONDS_MAX = 120
@@ -77,6 +79,17 @@ def is_up(node: Node) -> bool:
 def names(nodes: Sequence[Node]) -> str:
     """Return the names of nodes, for a message."""
     return ", ".join(node["name"] for node in nodes)
+
+
+def level_refusal(release: Release, level: int | None) -> str:
+    """Return why nodes of the chart's version cannot join a cluster at a feature level; "" if they can, or may."""
+    if level is None or level >= LEVEL_MIN:
+        return ""
+    return (
+        f"{release.name} is at feature level {level}, and this chart needs {LEVEL_MIN}. A cluster of 0.6.0 stops for "
+        "its upgrade, or goes through the chart and the image of 0.7.0. One of 0.7.0 first finishes its upgrade, with "
+        "that chart and settings.feature_level_max=0. See 'Upgrade from an older version' in the chart's OPERATIONS.md"
+    )
 
 
 def shrink_refusal(release: Release, members: Sequence[Node]) -> str:
@@ -191,6 +204,14 @@ class Cluster:
             self.endpoints.append(self.endpoints.pop(0))
             time.sleep(POLL_SECONDS)
 
+    def level(self) -> int | None:
+        """Return the feature level of a node that is ready; None if none is, which an upgrade may repair."""
+        asked = redan("ctl", "exec", "--output=raw", *self.endpoints, *self._options, "INFO", "raft")
+        if found := re.search(r"^redan_feature_level:(\d+)", asked.stdout, re.MULTILINE):
+            return int(found[1])
+        print(f"the feature level is not checked: {asked.stderr.strip()}", file=sys.stderr)
+        return None
+
     def change(self, *words: str) -> str:
         """Run a command of `redan ctl`; return its complaint, "" if it succeeded."""
         print(*words, flush=True)
@@ -292,7 +313,7 @@ def main() -> None:
     parser.add_argument("--remove-shards", default="", help="shards that may be drained, with commas")
     parser.add_argument("--linger", type=float, default=LINGER_SECONDS, help="seconds that drained shards stay")
     arguments, for_ctl = parser.parse_known_args()
-    if NEWEST_LEVEL < IMAGE_LEVEL_MIN:
+    if NEWEST_LEVEL < LEVEL_MIN:
         sys.exit("the image is too old for this chart. Set image.tag to the chart's version, or clear it")
     if REFUSAL.exists():
         sys.exit(REFUSAL.read_text(encoding="utf-8"))
@@ -313,7 +334,11 @@ def main() -> None:
             # It is down, which this upgrade may repair, or the new values have other credentials than the nodes.
             reason = leaderless_refusal(release, replicas)
         else:
-            reason = shrink_refusal(release, cluster.members) or rollout_refusal(release, cluster.members)
+            reason = (
+                level_refusal(release, cluster.level())
+                or shrink_refusal(release, cluster.members)
+                or rollout_refusal(release, cluster.members)
+            )
         if reason:
             sys.exit(reason)
     # Argo CD also runs this before the first install, when there are no replicas.

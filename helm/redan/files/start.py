@@ -39,6 +39,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from persistence.volume import belongs_to_volume
+
 PEER_PORT = 7401
 GRPC_PORT = 7400
 PEER_CREDENTIALS = ("REDAN_CLUSTER_SECRET", "REDAN_CLUSTER_SECRET_FILE")
@@ -46,16 +48,6 @@ ASK_SECONDS = 3
 ASK_SECONDS_MAX = 60  # with a resolver that does not answer
 EMPTY_SECONDS_MAX = 120  # how long an empty pod waits for a recovery: the value may be left over in a new release
 ASIDE = "before-recovery-"
-# A copy from persistence/volume.py, which the image of 0.6.0 lacks. Hidden names are the volume's too.
-VOLUME_NAMES = {
-    "lost+found",
-    "~snapshot",
-    "#snapshot",
-    "#recycle",
-    "@eaDir",
-    "$RECYCLE.BIN",
-    "System Volume Information",
-}
 
 
 def others_of(name: str, replicas: int) -> list[str]:
@@ -86,19 +78,13 @@ def shard_flags(name: str, shard: int, replicas: int, domain: str) -> list[str]:
 
 
 def priority_flags(name: str, priorities: str) -> list[str]:
-    """Return the flag for this pod's entry in a list by ordinal. There is none for 0, so that older images start."""
+    """Return the flag for this pod's entry in a list by ordinal. There is none for 0, the default."""
     priority = dict(enumerate(priorities.split(","))).get(int(name.rpartition("-")[2]))
     return ["--leader-priority", priority] if priority and priority != "0" else []
 
 
 def secret_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the variables for a release without `clusterSecret`. A secret from `extraEnv` must stay required."""
-    from kvservice.settings.config import Config
-
-    try:
-        Config(cluster_secret_optional=True)
-    except ValueError:
-        return {}  # The image of 0.6.0 refuses this setting without a secret, and does not need it.
     return {} if any(map(environment.get, PEER_CREDENTIALS)) else {"REDAN_CLUSTER_SECRET_OPTIONAL": "yes"}
 
 
@@ -152,8 +138,8 @@ def move_aside(directory: Path, cluster: str) -> None:
     """Move a node's data into a folder of its volume. META goes last, so that the next start completes a move."""
     target = directory / f"{ASIDE}{cluster}"
     target.mkdir(exist_ok=True)
-    names = set(os.listdir(directory)) - VOLUME_NAMES
-    data = [directory / name for name in names if not name.startswith((ASIDE, ".", "META"))]
+    names = [name for name in os.listdir(directory) if not belongs_to_volume(name)]
+    data = [directory / name for name in names if not name.startswith((ASIDE, "META"))]
     for paths in (data, list(directory.glob("META*"))):
         for path in paths:
             # A node that ran after an interrupted move may have created the same name again.

@@ -15,8 +15,8 @@ or Secret may depend on them. */ -}}
 pods might lose their settings and their place in the services meanwhile. */ -}}
 {{- define "redan.checkVersion" -}}
 {{- $version := dig "metadata" "labels" "app.kubernetes.io/version" "" (include "redan.installed" . | fromYaml) -}}
-{{- if regexMatch "^0\\.[1-4]\\." (toString $version) -}}
-{{- fail (printf "the installed release has version %s, which this chart cannot upgrade. First upgrade it to the chart and the image of 0.6.0, and wait until all pods have been replaced" $version) -}}
+{{- if regexMatch "^0\\.[1-6]\\." (toString $version) -}}
+{{- fail (printf "the installed release has version %s, which this chart cannot upgrade pod by pod. Stop all pods for the upgrade, or go through the chart and the image of 0.7.0: see \"Upgrade from an older version\" in the chart's OPERATIONS.md" $version) -}}
 {{- end -}}
 {{- end -}}
 

@@ -1,11 +1,5 @@
 {{- /* The settings file of a node. */ -}}
 {{- define "redan.toml" -}}
-{{- if eq (lower (toString (.Values.settings).cluster_enabled)) "auto" -}}
-{{- fail "settings.cluster_enabled=auto no longer exists. Set settings.cluster_enabled=no if your programs use ordinary Redis clients. If they use Redis Cluster clients, first set it to yes with the chart that is installed; after the upgrade, they can move to service.clusterPort" -}}
-{{- end -}}
-{{- if hasKey (.Values.settings | default dict) "shard_waits_at_start" -}}
-{{- fail "settings.shard_waits_at_start has been removed. Leave it out of your values. --reuse-values keeps it even if it is set to null, so upgrade once with `--reset-then-reuse-values --set settings.shard_waits_at_start=null` instead. Run `redan ctl shard serve` when a shard must serve without the others" -}}
-{{- end -}}
 # Written by the chart from its value "settings".
 {{- range $name, $value := include "redan.override" (list (include "redan.memoryBounds" . | fromYaml) .Values.settings) | fromYaml }}
 {{- /* Helm parses every YAML number as a float. Convert it to an integer, or 1000000 would be written as 1e+06. */}}

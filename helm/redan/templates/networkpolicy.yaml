@@ -32,16 +32,15 @@ spec:
       ports:
         - port: grpc-peer
     # Clients, and the jobs of this release.
-    {{- /* The cluster ports are given by number, because they have no name in the pods of the chart 0.6.0. */}}
     - ports:
         {{- if $plain }}
         - port: resp
-        - port: 6390
+        - port: cluster
         - port: grpc-client
         {{- end }}
         {{- if $tls }}
         - port: resp-tls
-        - port: 6391
+        - port: cluster-tls
         - port: grpc-tls
         {{- end }}
       {{- with .Values.networkPolicy.clientsFrom }}
