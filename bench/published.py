@@ -39,10 +39,7 @@ PARTS: Final = {
     "delay": Part(
         f"{_THREE_NODES} --rounds 5 --delays --route all --load limiter lock get-1 set-1 --latency", "--quick"
     ),
-    "follower-lease": Part(
-        "bench.features.local_reads --rounds 5 --only mixed-get mixed-rate kill-leader kill-follower",
-        "--rounds 1 --seconds 0.1",
-    ),
+    "follower-lease": Part("bench.features.local_reads", "--rounds 1 --seconds 0.1"),
     "tls": Part("bench.redis --only tls --rounds 3 --seconds 2.5", "--quick --rounds 1 --seconds 0.1"),
     "failover": Part("bench.cluster.failovers", "--faults 1"),
     "grpc": Part("bench.cluster.request_ids", "--rounds 1 --seconds 0.3 --filled 1000"),

@@ -1,15 +1,12 @@
 """``read_mode`` follower-lease beside the default mode and Redis: ``python -m bench.features.local_reads``.
 
-    get           GET's median at 6,600 random arrivals a second, without writes
-    mixed-get     the same at 5,000, of which 5 % are SETs
+    mixed-get     GET's median at 5,000 random arrivals a second, of which 5 % are SETs
     mixed-rate    the rate of 50 clients with that mix
-    sessions      the rate of that load of bench.apps
     kill-leader   the longest time without an acknowledged write after kill -9, at the two nodes that remain
     kill-follower the same
-    slow-disk     SET's median at the leader, at 200 arrivals a second, while one follower's syncs take 10 ms
 
 Redan's clients are at all three nodes, and those of Redis at the primary, where a write waits for a replica's disk. In
-the last three rows, one client at each node reads 50 times a second. The sides take short turns in a shuffled order,
+the last two rows, one client at each node reads 50 times a second. The sides take short turns in a shuffled order,
 and a figure is the median of a side's rounds. The last column has the share of local reads at the leader and at each
 follower; for a kill, that of the time before it.
 """
@@ -26,7 +23,6 @@ from statistics import median
 from time import monotonic, sleep
 from typing import Final
 
-from bench.apps.delays import on_slow_disk
 from bench.apps.deployments import Deployment, deployed
 from bench.apps.drivers import Driver, driving
 from bench.apps.loads import LOADS, Load
@@ -48,8 +44,6 @@ REDIS, DEFAULT = "Redis", "default mode"
 MODES: Final = {DEFAULT: (), FOLLOWER_LEASE: OPTIONS}
 MIXED: Final = LOADS["get-1"]._replace(steps=LOADS["get-1"].steps + LOADS["set-1"].steps, second_step_share=0.05)
 WARM_UP_SHARE: Final = 0.2
-SLOW_SYNC_US: Final = 10_000
-SLOW_DISK_ARRIVALS: Final = 200
 WRITE_EVERY_SECONDS: Final = 0.005
 BEFORE_KILL_SECONDS: Final = (0.7, 0.8)
 """Longer than the promise that a restarted node assumes, and random, so that kills meet leases of every age."""
@@ -58,19 +52,14 @@ AFTER_KILL_SECONDS: Final = 0.3
 PAUSE_SECONDS_MAX: Final = 30.0
 
 TITLES: Final = {
-    "get": "GET's median without writes, ms",
     "mixed-get": "GET's median with 5 % writes, ms",
     "mixed-rate": "Commands per s with 5 % writes",
-    "sessions": "Sessions per s",
     "kill-leader": "Pause of writes after kill -9 of the leader, ms",
     "kill-follower": "Pause of writes after kill -9 of a follower, ms",
-    "slow-disk": "SET's median with a follower's syncs of 10 ms, ms",
 }
 BESIDE_REDIS: Final[dict[str, tuple[Load, int]]] = {
-    "get": (LOADS["get-1"], 6600),
     "mixed-get": (MIXED, 5000),
     "mixed-rate": (MIXED, 0),
-    "sessions": (LOADS["sessions"], 0),
 }
 """The load of a row and its arrivals per second, or 0 for clients that never pause."""
 HEAD: Final = ("Measure", REDIS, *MODES, "Local reads")
@@ -182,55 +171,17 @@ def kills(names: Sequence[str], options: argparse.Namespace) -> Iterator[list[Ce
             yield compare(name, turns, options.rounds)
 
 
-class _WithSlowDisk(RedanCluster):
-    """The syncs of node 0 take SLOW_SYNC_US."""
-
-    def command(self, number: int) -> list[str]:
-        command = super().command(number)
-        return command if number else on_slow_disk(command, SLOW_SYNC_US)
-
-
-def slow_disk(names: Sequence[str], options: argparse.Namespace) -> Iterator[list[Cell]]:
-    """Measure SETs beside a follower with a slow disk, which is the first follower in the last column."""
-    with ExitStack() as stack:
-        turns: dict[str, Turn] = {}
-        for side, flags in MODES.items():
-            cluster = stack.enter_context(_WithSlowDisk(NODES, flags))
-            cluster.start()
-            if cluster.leader() == 0:
-                cluster.hand_over(0, 1)
-                cluster.wait_until_whole()
-            deployment = Deployment("redan", cluster.resp_ports, cluster.pids)
-            if (leader := deployment.ports("leader")) == cluster.resp_ports[:1]:
-                raise RuntimeError("the node with the slow disk leads")
-            stack.enter_context(reading_at(on_loopback(cluster.resp_ports)))
-            driver = stack.enter_context(driving(LOADS["set-1"], leader, waits_for_replica=False))
-            turns[side] = partial(_turn_with_slow_disk, deployment, driver, 2 * options.seconds)
-        yield compare(names[0], turns, options.rounds)
-
-
-def _turn_with_slow_disk(
-    deployment: Deployment, driver: Driver, seconds: float, seed: int
-) -> tuple[float, Sequence[Reads]]:
-    nodes = on_loopback(deployment.ports("all"))
-    # Each turn begins with all leases held and has no warm-up, so that it includes the writes before the recall.
-    wait_for_leases(nodes)
-    before = reads_at(nodes)
-    return _median_ms(driver, SLOW_DISK_ARRIVALS, seed, seconds), reads_at(nodes, before)
-
-
 def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=TITLES, default=list(TITLES))
-    parser.add_argument("--rounds", type=int, default=7)
-    parser.add_argument("--seconds", type=float, default=1, help="of a turn; twice as many with the slow disk")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seconds", type=float, default=1, help="of a turn")
     options = parser.parse_args()
     rows: list[list[Cell]] = []
     for part, its_rows in (
         (beside_redis, BESIDE_REDIS),
         (kills, ("kill-leader", "kill-follower")),
-        (slow_disk, ("slow-disk",)),
     ):
         if names := [name for name in its_rows if name in options.only]:
             rows += part(names, options)

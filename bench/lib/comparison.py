@@ -91,27 +91,5 @@ def figure_table(figures: Iterable[dict[str, Any]]) -> str:
     return table(["Figure", "Redis", "Redan", "Ratio"], rows)
 
 
-def load_table(figures: Iterable[dict[str, Any]]) -> str:
-    """Return the figures of loads with a row for each load: NAME is the first of a load, NAME: WHAT the others."""
-    loads: dict[str, dict[str, dict[str, Any]]] = {}
-    for figure in figures:
-        load, _, what = figure["name"].partition(": ")
-        loads.setdefault(load, {})[f"{what}, {figure['unit']}".removeprefix(", ")] = figure
-    columns = list(dict.fromkeys(column for row in loads.values() for column in row))
-    is_compared = any(figure["redis"]["median"] is not None for row in loads.values() for figure in row.values())
-    head = ["Load", *(f"{column}: Redis / Redan" if is_compared else column for column in columns)]
-    rows = [[load, *(_both(row[column], is_compared) for column in columns)] for load, row in loads.items()]
-    if is_compared:
-        head.insert(2, "Ratio")
-        for row, figures_of_load in zip(rows, loads.values(), strict=True):
-            row.insert(2, _spelled(figures_of_load[columns[0]]["ratio"]))
-    return table(head, rows)
-
-
-def _both(figure: dict[str, Any], is_compared: bool) -> str:
-    ours = _spelled(figure["redan"]["median"])
-    return f"{_spelled(figure['redis']['median'])} / {ours}" if is_compared else ours
-
-
 def _spelled(value: float | None) -> str:
     return "–" if value is None else spelled(value)

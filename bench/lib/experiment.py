@@ -6,18 +6,13 @@ cells are texts or numbers. Nothing is asserted about times.
 
 from __future__ import annotations
 
-import argparse
-import multiprocessing
 import sys
-from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ProcessPoolExecutor
-from time import perf_counter_ns
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import Any, NamedTuple
 
 from bench.lib.report import significant, spelled, table, write
 
 Cell = str | float | int | None
-APART_SECONDS_MAX: Final = 300.0
 
 
 class Table(NamedTuple):
@@ -66,28 +61,3 @@ def print_and_save(name: str, *tables: Table) -> None:
     path = write(name, {"tables": content})
     print("\n\n".join(map(table_text, content)))
     print(f"\nWritten: {path}")
-
-
-def run(name: str, measure: Callable[[bool], Sequence[Table]]) -> None:
-    """Read the command line (``--quick``), measure, print the tables, write the result."""
-    parser = argparse.ArgumentParser(prog=f"python -m bench.decisions.{name}")
-    parser.add_argument("--quick", action="store_true", help="small sizes, to see that it works")
-    print_and_save(name, *measure(parser.parse_args().quick))
-
-
-def apart[**Parameters, Result](
-    act: Callable[Parameters, Result], *args: Parameters.args, **kwargs: Parameters.kwargs
-) -> Result:
-    """Call a function of a module in a fresh process, so that it inherits neither memory nor garbage."""
-    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
-        return pool.submit(act, *args, **kwargs).result(APART_SECONDS_MAX)
-
-
-def ns_each(act: Callable[[], object], operations: int, repeats: int = 3) -> float:
-    """Return the ns that one of ``operations`` takes when ``act`` does them all; the best of some repeats."""
-    best = float("inf")
-    for _ in range(repeats):
-        started = perf_counter_ns()
-        act()
-        best = min(best, (perf_counter_ns() - started) / operations)
-    return best

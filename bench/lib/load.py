@@ -61,12 +61,3 @@ def read_output(text: str, errors: str = "") -> Load:
     _avg, _min, p50, _p95, p99, largest = map(float, summary[1].split()[:6])
     p999 = next((ms for percent, ms in percentiles if percent >= 99.9), largest)
     return Load(float(rate[1]), p50, p99, p999, largest)
-
-
-def requests_for(
-    port: int, command: Command, seconds: float, *, pipeline: int, clients: int, requests_min: int = 2000
-) -> int:
-    """Return how many requests take about so many seconds, found by a tenth of the run, rounded to two digits."""
-    trial = max(requests_min, clients * pipeline * 2)
-    rate = run_load(port, command, requests=trial, pipeline=pipeline, clients=clients).rate
-    return max(requests_min, int(float(f"{rate * seconds:.2g}")))

@@ -64,16 +64,6 @@ def cpu_seconds(pid: int) -> float:
     return clock_gettime(~pid << 3 | 2)
 
 
-def written_bytes(pid: int) -> int:
-    """Return how many bytes a process has handed to write calls so far.
-
-    Bytes that it sent with them to sockets are included. ``write_bytes`` in the same file would be the disk's, but
-    counts a large page of the cache again whenever a part of it is written.
-    """
-    fields = dict(line.split(": ") for line in Path(f"/proc/{pid}/io").read_text().splitlines())
-    return int(fields["wchar"])
-
-
 class Server:
     """A server to be measured: a directory that outlives restarts, and at most one process."""
 
@@ -230,16 +220,6 @@ class Redan(Server):
     def stop(self) -> None:
         """Stop it in order; it takes a snapshot and seals its log."""
         self._end(signal.SIGTERM)
-
-
-def settled_save(server: Redan, client: RespClient) -> tuple[float, int]:
-    """Take a snapshot and wait for it; return the seconds that took and the bytes of the file."""
-    started = perf_counter()
-    if (reply := client.call(b"SAVE")) != b"OK":
-        raise RuntimeError(f"SAVE answered {reply!r}")
-    seconds = perf_counter() - started
-    newest = max((server.folder / "data" / "snapshots").glob("*.snap"))
-    return seconds, newest.stat().st_size
 
 
 def make_server(side: Side, durability: Durability, options: Sequence[str] = ()) -> Server:

@@ -16,27 +16,14 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Any, Final
 
-from bench.lib.comparison import Figures, figure_table, load_table
+from bench.lib.comparison import Figures, figure_table
 from bench.lib.load import KEYS
 from bench.lib.report import REDIS_SERVER, write
 from bench.lib.servers import allow_many_connections
-from bench.redis.grpc_servers import measure_servers
-from bench.redis.million import MillionPlan, measure_stalls, measure_starts
-from bench.redis.throughput import Plan, measure_connections, measure_limits
+from bench.redis.million import measure_starts
 from bench.redis.tls import measure_tls
-from bench.redis.wakeups import measure_wakeups
 
-SECTIONS: Final = {
-    "limits": "50 clients, with a limit of memory or with listeners",
-    "tls": "50 clients, TLS on both sides",
-    "wakeups": "A client that waits for a list, durable",
-    "connections": "Many connections",
-    "stall": "Snapshot under a probe",
-    "start": "Start",
-    "grpc": "gRPC calls, 50 connections",
-}
-LOADS: Final = ("limits", "connections", "grpc")
-"""The sections that have several figures for each load, which are shown in one row."""
+SECTIONS: Final = {"tls": "50 clients, TLS on both sides", "start": "Start"}
 FULL_ROUNDS: Final = 5
 FULL_SECONDS: Final = 0.6
 
@@ -58,23 +45,10 @@ def measure(section: str, options: argparse.Namespace, say: Callable[[str], None
     """Run one section; return its figures."""
     figures = Figures()
     rounds, seconds, quick = options.rounds, options.seconds, options.quick
-    million = MillionPlan(rounds, keys=20_000, control_seconds=0.3) if quick else MillionPlan(rounds)
-    match section:
-        case "limits":
-            measure_limits(Plan(rounds, seconds, keys=2000) if quick else Plan(rounds, seconds), figures, say)
-        case "tls":
-            measure_tls(rounds, seconds, 2000 if quick else KEYS, figures, say)
-        case "wakeups":
-            measure_wakeups(rounds, seconds, figures, say)
-        case "connections":
-            plan = Plan(rounds, seconds, connections=(100,), keys=2000) if quick else Plan(rounds, seconds)
-            measure_connections(plan, figures, say)
-        case "stall":
-            measure_stalls(million, figures, say)
-        case "start":
-            measure_starts(million, figures, say)
-        case "grpc":
-            measure_servers(rounds, seconds, figures, say)
+    if section == "tls":
+        measure_tls(rounds, seconds, 2000 if quick else KEYS, figures, say)
+    else:
+        measure_starts(rounds, 20_000 if quick else 1_000_000, figures, say)
     return figures.as_json()
 
 
@@ -94,6 +68,5 @@ def main(arguments: list[str]) -> int:
     for section in options.only:
         figures = measure(section, options, say)
         path = write(section, {"settings": settings, "figures": figures})
-        table = load_table(figures) if section in LOADS else figure_table(figures)
-        print(f"{SECTIONS[section]}\n\n{table}\n\nWritten: {path}\n", flush=True)
+        print(f"{SECTIONS[section]}\n\n{figure_table(figures)}\n\nWritten: {path}\n", flush=True)
     return 0

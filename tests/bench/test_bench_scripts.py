@@ -17,8 +17,6 @@ from bench.__main__ import measure, unmet_requirements
 from bench.apps import tables
 from bench.apps.compare import missing_tools, parse
 from bench.apps.loads import LOADS
-from bench.decisions.__main__ import SUITE as DECISIONS
-from bench.features.__main__ import SUITE as FEATURES
 from bench.lib.report import ROOT
 from bench.published import PARTS, read
 from bench.render import tables_of
@@ -26,7 +24,6 @@ from bench.waits.jobs import JOBS
 from bench.waits.servers import SlowRedis, started
 from bench.waits.trial import Trial
 
-SUITES = {name: suite for suite in (DECISIONS, FEATURES) for name in suite.scripts}
 SCRIPT_SECONDS_MAX = 240
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
@@ -40,8 +37,7 @@ def skip_without_redis() -> None:
 
 def ran(command: list[str], results: Path) -> dict[str, Any]:
     """Run a benchmark with its results in a folder of the test; return the one result."""
-    # No test fetches anything: a package that is only wanted by one measurement is left out unless it is there.
-    environment = {**os.environ, "BENCH_RESULTS": str(results), "PIP_NO_INDEX": "1"}
+    environment = {**os.environ, "BENCH_RESULTS": str(results)}
     environment["PYTHONPATH"] = f"{ROOT}{os.pathsep}{ROOT / 'proto'}"
     done = subprocess.run(
         command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=SCRIPT_SECONDS_MAX, check=False
@@ -57,45 +53,12 @@ def skip_without_bench_tools() -> None:
         pytest.skip(f"{' and '.join(missing)} needed: make bench-tools")
 
 
-@pytest.mark.parametrize("name", SUITES)
-def test_each_benchmark_script_runs_and_writes_its_result(name: str, tmp_path: Path) -> None:
-    skip_without_redis()
-    skip_without_bench_tools()
-    content = ran(SUITES[name].command_of(name, quick=True), tmp_path)
-    assert content["environment"]["cores"] == os.cpu_count()
-    assert content.keys() > {"environment"}
-    # The sweep lists only what it finds wrong.
-    assert name == "size_sweep" or all(table["rows"] for table in content.get("tables", ()))
-
-
 @pytest.mark.parametrize("name", PARTS)
-def test_each_published_benchmark_runs_and_its_result_renders_as_table(
-    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_each_published_benchmark_runs_and_its_result_renders_as_table(name: str, tmp_path: Path) -> None:
     if unmet := list(unmet_requirements([name], is_quick=True)):
         pytest.skip(f"needs {', '.join(unmet)}")
-    monkeypatch.setenv("PIP_NO_INDEX", "1")
     measure(name, tmp_path, is_quick=True)
     assert tables_of(read(tmp_path)[name]).count("\n|") >= 2, "a head, a rule and a row"
-
-
-def numbers_of(figure: dict[str, Any]) -> list[float]:
-    return [*figure["redis"]["values"], *figure["redan"]["values"]]
-
-
-@pytest.mark.parametrize("section", ["connections", "stall", "grpc"])
-def test_redis_comparison_benchmark_records_one_value_per_server_and_round(section: str, tmp_path: Path) -> None:
-    skip_without_redis()
-    # h2load stops after its time even if no call has been answered yet.
-    seconds = "1" if section == "grpc" else "0.05"
-    command = [sys.executable, "-m", "bench.redis", "--quick", "--rounds", "1", "--seconds", seconds, "--only", section]
-    figures = ran(command, tmp_path)["figures"]
-    assert figures
-    for figure in figures:
-        assert all(number >= 0 for number in numbers_of(figure))
-        assert len(figure["redan"]["values"]) == 1, figure["name"]
-        only_ours = section == "grpc" or "event-loop lag" in figure["name"]
-        assert len(figure["redis"]["values"]) == (0 if only_ours else 1), figure["name"]
 
 
 def test_every_application_benchmark_runs_on_redis_valkey_and_redan_and_yields_a_table(tmp_path: Path) -> None:

@@ -8,14 +8,12 @@ from typing import Any
 
 import pytest
 
-from bench.decisions.placement import SCHEMES, moved
-from bench.lib.comparison import Figures, figure_table, load_table
+from bench.lib.comparison import Figures, figure_table
 from bench.lib.load import read_output
 from bench.lib.report import percentile, significant, spelled
 from bench.lib.servers import in_turn
 from bench.redis.compare import main as compare_main
 from bench.redis.compare import parse
-from bench.redis.million import largest_new_bucket
 
 OUTPUT = """
 ====== SET ======
@@ -71,24 +69,6 @@ def test_benchmark_result_for_only_one_server_has_no_ratio() -> None:
     assert "–" in figure_table([figure])
 
 
-def test_benchmark_table_shows_throughput_and_latency_of_workload_in_one_row() -> None:
-    figures = Figures()
-    for load, value in (("SET", 100.0), ("GET", 200.0)):
-        figures.add("redis", value, section="s", name=load, unit="requests/s")
-        figures.add("redan", value / 2, section="s", name=load, unit="requests/s")
-        figures.add("redis", 1.0, section="s", name=f"{load}: p99", unit="ms")
-        figures.add("redan", 3.0, section="s", name=f"{load}: p99", unit="ms")
-    lines = [[cell.strip() for cell in line.split("|")[1:-1]] for line in load_table(figures.as_json()).splitlines()]
-    assert lines[0] == ["Load", "requests/s: Redis / Redan", "Ratio", "p99, ms: Redis / Redan"]
-    assert lines[2:] == [["SET", "100 / 50", "0.5", "1 / 3"], ["GET", "200 / 100", "0.5", "1 / 3"]]
-
-
-def test_benchmark_table_omits_comparison_when_only_redan_was_measured() -> None:
-    figures = Figures()
-    figures.add("redan", 5.0, section="s", name="Get", unit="operations/s")
-    assert load_table(figures.as_json()).splitlines()[2].split() == ["|", "Get", "|", "5", "|"]
-
-
 def test_benchmark_alternates_which_server_runs_first() -> None:
     assert [in_turn(number)[0] for number in range(4)] == ["redis", "redan", "redis", "redan"]
 
@@ -112,18 +92,6 @@ def test_benchmark_numbers_are_formatted_with_three_significant_digits(value: fl
 def test_benchmark_rounding_and_percentile_helpers_return_expected_values() -> None:
     assert significant(123456, 2) == 120000
     assert [percentile(range(1, 101), percent) for percent in (0, 50, 99, 100)] == [1, 50, 99, 100]
-
-
-def test_benchmark_reports_largest_lag_as_highest_histogram_bucket_with_new_samples() -> None:
-    before = {0.001: 5.0, 0.01: 6.0, 1.0: 7.0, float("inf"): 7.0}
-    assert largest_new_bucket(before, before) == 0
-    assert largest_new_bucket(before, {0.001: 9.0, 0.01: 11.0, 1.0: 12.0, float("inf"): 12.0}) == 0.01
-
-
-def test_adding_node_moves_fewer_keys_with_slot_table_than_with_modulo_hashing() -> None:
-    keys = [b"k%d" % number for number in range(2000)]
-    assert moved(SCHEMES["slots and a table"], keys, 3) < 30
-    assert moved(SCHEMES["hash modulo nodes"], keys, 3) > 60
 
 
 def test_redis_comparison_benchmark_rejects_unknown_section() -> None:

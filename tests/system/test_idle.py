@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from bench.features.idle import wakes_of
 from kvservice.node.memory_budget import PROGRAM_BYTES
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterProcesses
 from tests.harness.process import NodeProcess
@@ -19,6 +18,12 @@ IN_A_CLUSTER_MAX = 80
 each 10 ms would be a hundred more."""
 WATCHED_SECONDS = 2.0
 WAIT_SECONDS = 60.0
+
+
+def wakes_of(pid: int) -> int:
+    """Return how often the main thread of a process has slept, which runs the event loop."""
+    status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/task/{pid}/status").read_text().splitlines())
+    return int(status["voluntary_ctxt_switches"])
 
 
 def await_rest(nodes: Sequence[NodeProcess], wakes_max: int) -> None:
