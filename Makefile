@@ -1,5 +1,5 @@
 # `make run` starts a node. `make test`, `make test-all`, `make nightly-tests` and `make nightly` run increasingly long
-# test suites; see tests/README.md. `make help` lists the other targets.
+# test suites; see tests/README.md. `make help` lists the other main targets.
 # `make run` and `make test` need make and Python; they fetch Python 3.15 if there is none. PYTHON names an interpreter.
 # All other dependencies are installed into .venv and build/, at the versions in the lock files.
 
@@ -88,12 +88,13 @@ export PYTHONDONTWRITEBYTECODE :=
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 
+# Install Redan and its pinned dependencies into .venv; also Python 3.15 and gcc, if missing.
 .PHONY: program
-program: ## Everyday: Install Redan and its pinned dependencies into .venv; also Python 3.15 and gcc, if missing
+program:
 	@install/program
 
 .PHONY: install
-install: program ## Everyday: Also install what `make test` needs
+install: program ## Everyday: Install Redan into .venv, and what `make test` needs
 	@install/tools
 
 .PHONY: run
@@ -136,8 +137,9 @@ pytest-jobs: tools
 	TEST_NO_SKIPS=1 $(PYTEST) -n $(JOB_WORKERS) -p tests.harness.worker_pool $(CI_JOBS:%=--part=%) \
 		$(WITHOUT_CORE) $(PYTEST_ARGS)
 
+# Write tests/durations.tsv from the times of the last `make test-all` and `make nightly-tests`.
 .PHONY: durations
-durations: ## Generated files: Write tests/durations.tsv from the times of the last `make test-all` and `make nightly-tests`
+durations:
 	$(BIN)/python -m tests.harness.durations
 
 .PHONY: sanitizer-sample
@@ -149,34 +151,41 @@ sanitizer-sample: install
 client-unit-tests: client-tools
 	.ci/clients/test_all
 
-# The clients take longest to build, so they are sorted first.
+# Install and build all that test-all needs. The clients take longest to build, so they are sorted first.
 .PHONY: tools
-tools: $(addsuffix -tools,$(sort $(CI_JOBS:clients=client))) ## Tools: Install and build all that test-all needs
+tools: $(addsuffix -tools,$(sort $(CI_JOBS:clients=client)))
 
 .PHONY: server-tools deployment-tools client-tools
-server-tools: debian-server servers console-tools checker-tools http2-tools bullmq
+server-tools: debian-server servers console-tools checker-tools http2-tools bullmq lint-tools
 deployment-tools: debian-chart chart-tools
 client-tools: clients
 
+# Install and build all that nightly-tests needs.
 .PHONY: all-tools
-all-tools: tools debian-deployment debian-clients debian-degraded debian-bench all-user-tools all-chart-tools s3-tools image ## Tools: Install and build all that nightly-tests needs
+all-tools: tools debian-deployment debian-clients debian-degraded debian-bench all-user-tools all-chart-tools s3-tools image
 
 .PHONY: check
 check: lint typecheck proto-check config-check helm-check ## Everyday: Lint, type checks, and checks that generated files are up to date
 
+# Run ruff on the code and hadolint on the Dockerfile.
 .PHONY: lint
-lint: install ## More tests: Run ruff on the code and hadolint on the Dockerfile
+lint: install
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/hadolint Dockerfile
+
+.PHONY: lint-new
+lint-new: lint-tools ## More tests: Lint the files added since 0.7.0, in every language but Python; needs git and the toolchains
+	$(BIN)/python .ci/lint/new_files.py
 
 .PHONY: format
 format: install ## Everyday: Apply ruff's fixes and formatting
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
+# Run mypy --strict on the program, the Python client, the examples and the chart's generator.
 .PHONY: typecheck
-typecheck: install ## More tests: Run mypy --strict on the program, the Python client, the examples and the chart's generator
+typecheck: install
 	$(BIN)/mypy
 
 .PHONY: proto
@@ -187,8 +196,9 @@ proto: install ## Generated files: Generate the protobuf stubs
 	GO="$$(command -v go || echo /usr/local/go/bin/go)" clients/go/generate.sh
 	clients/rust/generate.sh
 
+# Lint the protobufs, and check that they are compatible and that the stubs are up to date.
 .PHONY: proto-check
-proto-check: install ## Generated files: Lint the protobufs, and check that they are compatible and that the stubs are up to date
+proto-check: install
 	$(BIN)/buf lint proto
 	$(BIN)/buf format --diff --exit-code proto
 	for image in tests/released/*/proto.binpb; do $(BIN)/buf breaking proto --against "$$image" || exit 1; done
@@ -202,13 +212,15 @@ config-files: install ## Generated files: Generate .env.example, redan.toml, and
 	$(BIN)/redan config example --format toml >deploy/redan.toml
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py
 
+# Check that .env.example and redan.toml are up to date.
 .PHONY: config-check
-config-check: install ## Generated files: Check that .env.example and redan.toml are up to date
+config-check: install
 	$(BIN)/redan config example --format env | diff -u deploy/.env.example -
 	$(BIN)/redan config example --format toml | diff -u deploy/redan.toml -
 
+# Check that the chart's table and schema are up to date.
 .PHONY: helm-check
-helm-check: install ## Generated files: Check that the chart's table and schema are up to date
+helm-check: install
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py --check
 
 # As root, these install the programs from Debian that a group of tests or the benchmarks need.
@@ -216,60 +228,78 @@ helm-check: install ## Generated files: Check that the chart's table and schema 
 debian-server debian-chart debian-deployment debian-clients debian-bench debian-degraded: install
 	@.ci/install/debian_tools $(@:debian-%=%)
 
+# Build the clients in all languages, into build/clients.
 .PHONY: clients
-clients: install ## Tools: Build the clients in all languages, into build/clients
+clients: install
 	@.ci/clients/build_all
 
+# Install Redis 7.2, Redis 8.8 and Valkey 9.1 into build, at pinned versions.
 .PHONY: servers
-servers: install ## Tools: Install Redis 7.2, Redis 8.8 and Valkey 9.1 into build, at pinned versions
+servers: install
 	@.ci/install/servers
 
+# Install the checkers of histories and Redis 7.2 into build/checker-tools.
 .PHONY: checker-tools
-checker-tools: servers ## Tools: Install the checkers of histories and Redis 7.2 into build/checker-tools
+checker-tools: servers
 	@.ci/install/checker_tools
 
+# Install Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools.
 .PHONY: bench-tools
-bench-tools: servers bullmq ## Tools: Install Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools
+bench-tools: servers bullmq
 
 .PHONY: bullmq
 bullmq:
 	@.ci/install/bench_tools
 
+# Install Helm 4 into build/chart-tools, at a pinned version.
 .PHONY: chart-tools
-chart-tools: ## Tools: Install Helm 4 into build/chart-tools, at a pinned version
+chart-tools:
 	@.ci/install/chart_tools
 
+# Also install Helm 3, checkov and the schemas of Kubernetes.
 .PHONY: all-chart-tools
-all-chart-tools: install chart-tools ## Tools: Also install Helm 3, checkov and the schemas of Kubernetes
+all-chart-tools: install chart-tools
 	@.ci/install/chart_tools nightly
 
+# Install Kubernetes, containerd and CoreDNS into build/kubernetes/tools, at pinned versions.
 .PHONY: kubernetes-tools
-kubernetes-tools: install ## Tools: Install Kubernetes, containerd and CoreDNS into build/kubernetes/tools, at pinned versions
+kubernetes-tools: install
 	@.ci/install/kubernetes_tools
 
+# Install third-party packages, such as Django, into build/user-tools, at pinned versions.
 # This target waits for clients because both run Maven, and two Maven runs must not download into its cache at once.
 .PHONY: user-tools
-user-tools: clients ## Tools: Install third-party packages, such as Django, into build/user-tools, at pinned versions
+user-tools: clients
 	@.ci/install/user_tools
 
+# Also install LangGraph, mem0, RedisVL, Redis OM for Node, Centrifuge and Dapr.
 .PHONY: all-user-tools
-all-user-tools: user-tools ## Tools: Also install LangGraph, mem0, RedisVL, Redis OM for Node, Centrifuge and Dapr
+all-user-tools: user-tools
 	@.ci/install/user_tools nightly
 
+# Install the linters of `make lint-new` into build/lint-tools, at pinned versions.
+.PHONY: lint-tools
+lint-tools: install
+	@.ci/install/lint_tools
+
+# Build h2spec into build/http2-tools, at a pinned version.
 .PHONY: http2-tools
-http2-tools: ## Tools: Build h2spec into build/http2-tools, at a pinned version
+http2-tools:
 	@.ci/install/http2_tools
 
+# Install Chromium, Playwright, axe-core and schemathesis.
 .PHONY: console-tools
-console-tools: install ## Tools: Install Chromium, Playwright, axe-core and schemathesis
+console-tools: install
 	@.ci/install/console_tools
 
+# Install an S3 server into build/s3-tools, at a pinned version.
 .PHONY: s3-tools
-s3-tools: install ## Tools: Install an S3 server into build/s3-tools, at a pinned version
+s3-tools: install
 	@.ci/install/s3_tools
 
+# Test TLS, ACL users and secrets, with stock clients and our own.
 .PHONY: test-security
-test-security: user-tools ## More tests: Test TLS, ACL users and secrets, with stock clients and our own
+test-security: user-tools
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SECURITY_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-sanitizers
@@ -277,44 +307,51 @@ test-sanitizers: install ## More tests: Test and briefly fuzz the compiled modul
 	.ci/sanitizers $(SIDE_BY_SIDE) -m '$(SANITIZED_MARKERS)' -k '$(SANITIZED_NAMES)' $(SANITIZED_TESTS) $(PYTEST_ARGS)
 	$(MAKE) fuzz FUZZ_SECONDS=2
 
+# Fuzz each parser and the table of keys for FUZZ_SECONDS, under ASan and UBSan.
 .PHONY: fuzz
-fuzz: install ## More tests: Fuzz each parser and the table of keys for FUZZ_SECONDS, under ASan and UBSan
+fuzz: install
 	TEST_FUZZ_SECONDS=$(FUZZ_SECONDS) TEST_FUZZ_SEED=$(FUZZ_SEED) .ci/sanitizers -n $(JOBS) -rP tests/fuzz $(PYTEST_ARGS)
 
+# Test the HTTP API, and the console in headless Chromium; screenshots go to build/console.
 .PHONY: test-console
-test-console: console-tools ## More tests: Test the HTTP API, and the console in headless Chromium; screenshots go to build/console
+test-console: console-tools
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/kvservice/http/api $(PYTEST_ARGS)
 
+# Test third-party clients and frameworks through a failover.
 .PHONY: test-ecosystem
-test-ecosystem: debian-clients all-user-tools ## More tests: Test third-party clients and frameworks through a failover
+test-ecosystem: debian-clients all-user-tools
 	$(BIN)/python -m pytest -s -rs $(patsubst %,tests/system/test_%.py,packages search_packages connect operator_tools) $(PYTEST_ARGS)
 
 .PHONY: test-helm
 test-helm: debian-chart all-chart-tools helm-check ## More tests: Check the chart with Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/helm $(PYTEST_ARGS)
 
+# Run the chart's pods and jobs as local processes: TLS only, backups, a full volume.
 .PHONY: test-manifest
-test-manifest: install chart-tools s3-tools ## More tests: Run the chart's pods and jobs as local processes: TLS only, backups, a full volume
+test-manifest: install chart-tools s3-tools
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/manifest $(PYTEST_ARGS)
 
 .PHONY: test-kubernetes
 test-kubernetes: program $(if $(findstring --kubeconfig,$(DRILL_ARGS)),,debian-deployment kubernetes-tools) ## More tests: Test chart and image on a real Kubernetes; needs root; DRILL_ARGS="grow evict"
 	$(BIN)/python -m tests.kubernetes $(DRILL_ARGS)
 
+# Test clusters with slow, hung, full and overloaded parts, beside etcd; needs root; DEGRADED_ARGS="--help".
 .PHONY: test-degraded
-test-degraded: debian-degraded ## More tests: Test clusters with slow, hung, full and overloaded parts, beside etcd; needs root; DEGRADED_ARGS="--help"
+test-degraded: debian-degraded
 	$(BIN)/python -m tests.degraded $(DEGRADED_ARGS)
 
 .PHONY: image
 image: debian-deployment ## Release: Build the image with buildah, and a parser for compose.yaml, into build/image; needs root
 	@.ci/release/build_image
 
+# Test the image under runc with Docker, chart and Compose settings; needs root.
 .PHONY: test-image
-test-image: install chart-tools image ## More tests: Test the image under runc with Docker, chart and Compose settings; needs root
+test-image: install chart-tools image
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/image $(PYTEST_ARGS)
 
+# Try `make run` and `make test` on a bare Debian 13 and 12, and pip and a wheel; needs root.
 .PHONY: test-platforms
-test-platforms: debian-deployment ## More tests: Try `make run` and `make test` on a bare Debian 13 and 12, and pip and a wheel; needs root
+test-platforms: debian-deployment
 	$(BIN)/python -m tests.platforms $(PLATFORMS)
 
 .PHONY: pytest
@@ -322,9 +359,10 @@ pytest: install ## Everyday: Run selected tests: PYTEST_ARGS="tests/persistence 
 	$(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 # The packages in build/lowest hide those of .venv.
+# Test the Python client with the lowest allowed versions of its dependencies.
 .PHONY: test-lowest
 test-lowest: export PYTHONPATH = $(CURDIR)/build/lowest
-test-lowest: install build/lowest ## More tests: Test the Python client with the lowest allowed versions of its dependencies
+test-lowest: install build/lowest
 	cd clients/python && ../../$(BIN)/python -m pytest
 
 build/lowest: clients/python/pyproject.toml | install
@@ -364,8 +402,9 @@ nightly-conversations: servers
 		tests/kvservice/commands/test_differential.py tests/kvservice/dispatch/test_collections_in_multi_and_scripts.py \
 		tests/kvservice/commands/newer
 
+# Check that the tests of the consensus core cover all its branches.
 .PHONY: core-coverage
-core-coverage: install ## More tests: Check that the tests of the consensus core cover all its branches
+core-coverage: install
 	@mkdir -p build
 	$(BIN)/coverage erase
 	$(BIN)/coverage run -m pytest $(SIDE_BY_SIDE) $(CORE_TESTS)
@@ -384,25 +423,15 @@ cost: install bullmq ## Benchmarks: Count the bytecodes of a job, and compare th
 soak: install bench-tools ## More tests: Run three nodes with large data and real applications for 40 minutes; SOAK_ARGS="--minutes 10"
 	$(BIN)/python -m bench.soak $(SOAK_ARGS)
 
+# Measure what every operation costs on each interface, 10 minutes; needs Go; BENCH_ARGS="--help".
 .PHONY: bench-breadth
-bench-breadth: debian-bench bench-tools ## Benchmarks: Measure what every operation costs on each interface, 10 minutes; needs Go; BENCH_ARGS="--help"
+bench-breadth: debian-bench bench-tools
 	$(BIN)/python -m bench.breadth $(BENCH_ARGS)
 
-.PHONY: bench-redis
-bench-redis: debian-bench bench-tools ## Benchmarks: Compare more settings with Redis, 15 minutes; BENCH_ARGS="--only NAME"
-	$(BIN)/python -m bench.redis $(BENCH_ARGS)
-
-.PHONY: bench-features
-bench-features: debian-bench bench-tools ## Benchmarks: Benchmark large data, backups, shards and more, 45 minutes; BENCH_ARGS="--only NAME"
-	$(BIN)/python -m bench.features $(BENCH_ARGS)
-
+# Compare with Redis how long clients wait beside heavy jobs; BENCH_ARGS="--help".
 .PHONY: bench-waits
-bench-waits: bench-tools ## Benchmarks: Compare with Redis how long clients wait beside heavy jobs; BENCH_ARGS="--help"
+bench-waits: bench-tools
 	$(BIN)/python -m bench.waits $(BENCH_ARGS)
-
-.PHONY: bench-decisions
-bench-decisions: debian-bench bench-tools ## Benchmarks: Repeat the measurements behind docs/internals/decisions.md; BENCH_ARGS="--only NAME"
-	$(BIN)/python -m bench.decisions $(BENCH_ARGS)
 
 .PHONY: bench-docs
 bench-docs: install ## Benchmarks: Update the published tables and the chart from bench/results
@@ -427,6 +456,7 @@ lock: ## Generated files: Write the lock files from the installed versions
 	if [ -x build/user-tools/mem0/bin/python ]; then build/user-tools/mem0/bin/python .ci/locks/write_locks.py mem0; fi
 	if [ -x build/console-tools/venv/bin/python ]; then build/console-tools/venv/bin/python .ci/locks/write_locks.py console; fi
 	if [ -x build/s3-tools/bin/python ]; then build/s3-tools/bin/python .ci/locks/write_locks.py s3; fi
+	if [ -x build/lint-tools/venv/bin/python ]; then build/lint-tools/venv/bin/python .ci/locks/write_locks.py lint; fi
 	if [ -x build/wheel-tools/bin/python ]; then build/wheel-tools/bin/python .ci/locks/write_locks.py wheel; fi
 
 .PHONY: clean
@@ -434,10 +464,10 @@ clean: ## Everyday: Remove the virtual environment and caches; data stays
 	rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find kvservice replication persistence proto tests bench helm clients -name __pycache__ -type d -prune -exec rm -rf {} +
 
-# Lists each target whose comment begins with one of these headings.
+# Lists the targets that people run most: those whose comment begins with one of these headings.
 .PHONY: help
-help: ## Everyday: List the targets
-	@for heading in Everyday 'More tests' 'Generated files' Benchmarks Release Tools; do \
+help:
+	@for heading in Everyday 'More tests' 'Generated files' Benchmarks Release; do \
 		printf '\n%s:\n' "$$heading"; \
 		awk -F ":.*## $$heading: " '/^[a-z0-9-]+:/ && NF > 1 { printf "  %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST); \
 	done

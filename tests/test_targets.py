@@ -16,7 +16,7 @@ from tests.harness.process import ROOT, TIMEOUT_S
 
 CI_TARGETS = (
     *("install", "tools", "test", "check", "sanitizer-sample"),
-    *(".venv/.collected-server", "client-unit-tests", "pytest-jobs"),
+    *(".venv/.collected-server", "lint-new", "client-unit-tests", "pytest-jobs"),
 )
 FILES = {
     "tests/persistence/test_some.py": """

@@ -27,6 +27,7 @@ LOCKS = {
     "mem0": (".ci/locks/user-tools/mem0.lock", "mem0 and what it needs"),
     "console": (".ci/locks/console-tools/requirements.lock", "Tools for the HTTP API"),
     "s3": (".ci/locks/s3-tools/requirements.lock", "The S3 server of tests"),
+    "lint": (".ci/locks/lint-tools/requirements.lock", "The linter of Cython"),
     "wheel": (".ci/locks/wheel-tools/requirements.lock", "Tools for wheels"),
 }
 """The lock file and its header text, for each dependency group in pyproject.toml."""

@@ -20,7 +20,7 @@ runs:
         java-version: "25"
     - shell: bash
       run: |
-        rustup toolchain install 1.100 && rustup default 1.100
+        rustup toolchain install 1.100 --component clippy,rustfmt && rustup default 1.100
         mvn --batch-mode dependency:unpack -Dartifact=org.apache.maven:apache-maven:3.10.3:tar.gz:bin -DoutputDirectory="$RUNNER_TEMP"
         echo "$RUNNER_TEMP/apache-maven-3.10.3/bin" >>"$GITHUB_PATH"
         sudo add-apt-repository --yes ppa:ubuntu-toolchain-r/test
