@@ -32,7 +32,7 @@ TOOLS: Final = ROOT / "build" / "bench-tools"
 """What ``make bench-tools`` installs."""
 REDIS_SERVER: Final = shutil.which(TOOLS / "redis" / "bin" / "redis-server") or "redis-server"
 """The current Redis if it is installed there, and otherwise the system's. Each result names the version."""
-PACKAGES: Final = ("uvloop", "hiredis", "grpcio", "google-crc32c", "zstandard", "msgspec")
+PACKAGES: Final = ("uvloop", "hiredis", "grpcio", "google-crc32c", "msgspec")
 PROGRAM_PATHS: Final = ("kvservice", "replication", "persistence", "proto", "compiled_modules.py", "setup.py")
 TIMEOUT_SECONDS: Final = 10.0
 BUSY_SECONDS: Final = 0.3

@@ -129,7 +129,7 @@ def cluster_of(directory: Path) -> tuple[str, tuple[str, ...]]:
     try:
         meta = read_meta(directory, RealDisk())
         cluster_meta = decode(meta.cluster_meta if meta is not None else b"")
-    except (StorageError, ValueError):
+    except StorageError, ValueError:
         return "", ()
     return cluster_meta.cluster_id, cluster_meta.latest.members
 
