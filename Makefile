@@ -159,6 +159,12 @@ tools: $(addsuffix -tools,$(sort $(CI_JOBS:clients=client)))
 server-tools: debian-server servers console-tools checker-tools http2-tools bullmq lint-tools
 deployment-tools: debian-chart chart-tools
 client-tools: clients
+server-tools deployment-tools client-tools: released-program
+
+# Compile the latest release, which tests run beside this version. That takes longer than a test may.
+.PHONY: released-program
+released-program: install
+	$(BIN)/python -m tests.released.programs
 
 # Install and build all that nightly-tests needs.
 .PHONY: all-tools
