@@ -114,7 +114,8 @@ LINTERS: Final[dict[tuple[str, ...], Linter]] = {
     ),
     (".lua",): program("luacheck", "--quiet", "--no-color", "--config", HERE / "luacheckrc"),
     (".pyi",): stubtest,
-    (".pyx", ".pxd", ".pxi"): program(TOOLS / "venv/bin/cython-lint", "--max-line-length=120"),
+    # cython-lint looks for pycodestyle in PATH.
+    (".pyx", ".pxd", ".pxi"): program("env", f"PATH={TOOLS / 'venv/bin'}", "cython-lint", "--max-line-length=120"),
     (".rs",): rust,
     (".sh", ".bash"): program(TOOLS / "conda/bin/shellcheck", "--external-sources"),
 }
