@@ -5,7 +5,8 @@ and digests go between them. The receiver reports the pieces to its Raft core, w
 
 Guarantees: appends keep their order, and so do all other messages. Those overtake appends only while more than a piece
 is waiting. A message of a later term discards the appends of earlier ones, so a deposed leader does not fill the link.
-Memory is bounded; what does not fit is dropped and counted.
+When the core goes back to send entries again, the appends that it repeats are discarded too, so no copy of a large
+entry waits behind another. Memory is bounded; what does not fit is dropped and counted.
 Leaves to the caller: the stream, and resending lost messages (the Raft core does). There is no socket or clock here, so
 the simulator runs this code unchanged.
 """
@@ -57,8 +58,12 @@ class SendQueue:
         """The rest of the request that is being sent in pieces."""
         self._offset = self._long_bytes = 0
         """How much of that request is sent, and its size."""
+        self._long_indexes = range(0)
+        """The entries in that request."""
         self._term = 0
         """The term of ``_long`` and ``_appends``."""
+        self._last_index = 0
+        """Where the entries that were added last end."""
 
     @property
     def size_bytes(self) -> int:
@@ -69,6 +74,11 @@ class SendQueue:
         """Queue messages. Hot path."""
         options, queue = self._options, self._new
         for message in messages:
+            if type(message) is AppendEntries and message.entries:
+                if message.previous_index < self._last_index and not self._go_back_to(message):
+                    self.dropped += 1
+                    continue
+                self._last_index = _end_of(message)
             size = size_bytes(message)
             # An append may exceed the limit, so that one of any size can follow another.
             if len(queue) >= options.queue_messages_max or (
@@ -78,6 +88,27 @@ class SendQueue:
                 continue
             queue.append((message, size))
             self._bytes += size
+
+    def _go_back_to(self, append: AppendEntries) -> bool:
+        """Discard what the core will send again after ``append``; return False if that is being sent already."""
+        for queue in (self._appends, self._new):
+            for _ in range(len(queue)):
+                message, size = queue.popleft()
+                if type(message) is AppendEntries and _end_of(message) > append.previous_index:
+                    self.dropped += 1
+                    self._bytes -= size
+                else:
+                    queue.append((message, size))
+        indexes = self._long_indexes
+        if not self._long or append.term != self._term:
+            return True
+        if append.previous_index + 1 < indexes.start:
+            # The peer may lack an earlier entry, and would then refuse this request after its last piece.
+            self.dropped += 1
+            self._drop_long()
+            return True
+        # Beginning the request again for each probe could keep it from ever arriving.
+        return _end_of(append) not in indexes
 
     def add_digest(self, digest: StateDigest) -> None:
         """Queue a digest in place of any earlier one."""
@@ -106,11 +137,13 @@ class SendQueue:
         if self._appends and not self._long:
             # A large entry is sent from where it is. Encoding it would make a copy for each peer.
             is_large = self._appends[0][1] > self._options.request_bytes_max
-            parts = request_parts(self._take_appends()) if is_large else [encode_request(self._take_appends())]
+            appends = self._take_appends()
+            parts = request_parts(appends) if is_large else [encode_request(appends)]
             size = sum(map(len, parts))
             if size <= self._options.piece_bytes:
                 return b"".join(parts)
             self._long, self._long_bytes = deque(memoryview(part) for part in parts), size
+            self._long_indexes = _indexes_in(appends)
         return self._next_piece() if self._long else None
 
     def _take_all_but_appends(self) -> list[Message]:
@@ -159,8 +192,20 @@ class SendQueue:
         self.dropped += len(self._appends)
         self._bytes -= sum([size for _, size in self._appends])
         self._appends.clear()
+        self._drop_long()
+
+    def _drop_long(self) -> None:
         self._long.clear()
         self._offset = self._long_bytes = 0
+
+
+def _end_of(append: AppendEntries) -> int:
+    return append.previous_index + len(append.entries)
+
+
+def _indexes_in(messages: list[Message]) -> range:
+    appends = [message for message in messages if type(message) is AppendEntries and message.entries]
+    return range(appends[0].previous_index + 1, _end_of(appends[-1]) + 1) if appends else range(0)
 
 
 class RequestReader:
@@ -181,7 +226,9 @@ class RequestReader:
         if is_piece(raw):
             return self._add(decode_piece(raw))
         batch = decode_request(raw)
-        if self._pieces.tell() and any(message.term > self._term for message in batch.messages):
+        if self._pieces.tell() and any(
+            message.term > self._term or type(message) is AppendEntries for message in batch.messages
+        ):
             # The sender has discarded the rest.
             self._pieces = BytesIO()
         return batch

@@ -109,7 +109,7 @@ async def test_large_peer_send_queue_is_split_into_requests_of_limited_size(tmp_
     async with PeerNode("n1", tmp_path / "1", options=options) as n1, PeerNode("n2", tmp_path / "2") as n2:
         n1.knows(n2)
         await n1.has_opened(n2)
-        n1.peers.send("n2", [append(100_000, index=100 + place) for place in range(20)] + [append(1_000_000)])
+        n1.peers.send("n2", [append(100_000, index=100 + place) for place in range(20)] + [append(1_000_000, 120)])
         await until(lambda: len(n2.listener.received) == 21)
         assert n2.listener.batches == [2] * 10 + [1]
 

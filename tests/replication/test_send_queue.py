@@ -23,8 +23,12 @@ from replication.wire import (
 SMALL = PeerOptions(piece_bytes=1000, request_bytes_max=5000)
 
 
-def append(payload, term=1):
-    return AppendEntries(term, 0, 0, 0, [Entry(term, 1, 1, 0, payload)], 0)
+def append(payload, term=1, index=1):
+    return AppendEntries(term, index - 1, 0, 0, [Entry(term, index, 1, 0, payload)], 0)
+
+
+def empty_append(previous_index):
+    return AppendEntries(1, previous_index, 0, 0, [], 0)
 
 
 def connected(options):
@@ -81,7 +85,7 @@ def test_queued_appends_and_heartbeats_reach_peer_once_and_in_order_within_each_
     sent, received = [], []
     for number in range(300):
         payload = random.randbytes(random.randrange(random.choice((10, 1200, 9000))))
-        sent.append(random.choice((append(payload), Heartbeat(1, 0, number), PieceReply(1))))
+        sent.append(random.choice((append(payload, index=number + 1), Heartbeat(1, 0, number), PieceReply(1))))
         queue.add(sent[-1:])
         while random.random() < 0.6 and (request := queue.next_request()):
             received += reader.read(request).messages
@@ -97,9 +101,9 @@ def test_queue_exceeds_its_limit_by_at_most_one_append_and_the_request_being_sen
     options = SMALL._replace(queue_bytes_max=10_000)
     queue, _reader = connected(options)
     message = append(bytes(800))
-    sizes = []
+    sizes, indexes = [], count(1)
     for _ in range(20):
-        queue.add([message] * 20)
+        queue.add([append(bytes(800), index=next(indexes)) for _ in range(20)])
         sizes.append(queue.size_bytes)
         queue.next_request()
     assert queue.dropped > 0
@@ -107,9 +111,70 @@ def test_queue_exceeds_its_limit_by_at_most_one_append_and_the_request_being_sen
     assert full_bytes + size_bytes(message) < max(sizes) <= full_bytes + options.request_bytes_max
 
 
+def without_pieces(messages):
+    return [message for message in messages if not isinstance(message, AppendPiece)]
+
+
+@pytest.mark.parametrize("pieces_sent", [0, 3])
+def test_large_entry_is_queued_once_when_leader_goes_back_to_earlier_entry_that_was_lost(pieces_sent):
+    queue, reader = connected(SMALL)
+    lost, large, later = append(b"a", index=1), append(bytes(9000), index=2), append(b"c", index=3)
+    queue.add([large, later, empty_append(3)])
+    for _ in range(pieces_sent):
+        reader.read(queue.next_request())
+    sent_again = [Heartbeat(1, 0, 0), lost, large, later]
+    queue.add(sent_again)
+    assert queue.size_bytes == sum(map(size_bytes, sent_again))
+    assert without_pieces(drain(queue, reader)) == sent_again
+    assert (queue.size_bytes, queue.dropped) == (0, 3)
+
+
+def test_large_entry_that_is_being_sent_arrives_once_however_often_leader_repeats_it():
+    queue, reader = connected(SMALL)
+    large, later = append(bytes(9000), index=2), append(b"c", index=3)
+    received = []
+    for _ in range(10):
+        queue.add([large, later])
+        assert queue.size_bytes <= size_bytes(large) + size_bytes(later)
+        received += reader.read(queue.next_request()).messages
+    assert without_pieces(received) == [large]
+    assert drain(queue, reader) == [later]
+
+
+def test_leader_that_goes_back_keeps_earlier_appends_and_other_messages_queued():
+    queue, reader = connected(SMALL)
+    first, second, third = (append(bytes(9000), index=index) for index in (1, 2, 3))
+    queue.add([first, second, third, Heartbeat(1, 0, 0)])
+    queue.add([empty_append(0), third])
+    assert without_pieces(drain(queue, reader)) == [Heartbeat(1, 0, 0), first, second, empty_append(0), third]
+
+
+def test_entry_of_later_term_replaces_entry_with_same_index_that_is_being_sent():
+    queue, reader = connected(SMALL)
+    queue.add([append(bytes(9000))])
+    reader.read(queue.next_request())
+    queue.add([later := append(b"x", term=2)])
+    assert drain(queue, reader) == [later]
+
+
+def test_receiver_frees_pieces_of_request_that_leader_has_given_up():
+    queue, reader = connected(PeerOptions())
+    queue.add([append(bytes(16 << 20), index=2)])
+    tracemalloc.start()
+    try:
+        for _ in range(64):
+            reader.read(queue.next_request())
+        queue.add([lost := append(b"a")])
+        assert drain(queue, reader) == [lost]
+        held_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert held_bytes < 1 << 20
+
+
 def test_entries_queued_for_peer_are_dropped_when_leader_is_deposed():
     queue, reader = connected(SMALL)
-    queue.add([append(bytes(9000)), append(bytes(9000))])
+    queue.add([append(bytes(9000)), append(bytes(9000), index=2)])
     reader.read(queue.next_request())
     vote, later = RequestVote(2, 0, 0, True, False), append(b"x" * 1500, term=2)
     queue.add([vote, later])
