@@ -38,6 +38,7 @@ from kvservice.simulation.environment import SECOND_US, UPGRADES_EVERY
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.host import Host
 from kvservice.simulation.keyless_clients import KeylessClient
+from kvservice.simulation.mixers import BALLAST_BYTES
 from kvservice.simulation.process import NodeHost, Process
 from kvservice.simulation.queues import SETTLE_SECONDS, settle
 from kvservice.simulation.seeds import with_options_by_seed, with_read_mode_by_seed
@@ -59,6 +60,9 @@ SKEW_MS: Final = 400
 DATABASES: Final = 2
 CHUNK_BYTES: Final = 100
 """Small, so that a parcel of a few keys has several parts."""
+BALLAST_CHUNK_BYTES: Final = BALLAST_BYTES // 64
+"""Replaces it in runs with a Filler. Each part costs pauses and a share of a commit, whatever its size. In parts of
+CHUNK_BYTES, a slot that fills maxmemory would take as many as 2.5 GiB do in a server, and longer than HEAL_SECONDS."""
 RELAYED_SHARE: Final = 0.7
 REMEMBERED_CALLS: Final = 60
 BURST_US: Final = 30_000
@@ -341,7 +345,8 @@ class ShardedWorld(Shard):
 
     def run(self, virtual_seconds: float) -> None:
         """Run whole cycles until ``virtual_seconds`` have passed. Raises on the first violation or bug."""
-        usual_bytes, parcels.CHUNK_BYTES = parcels.CHUNK_BYTES, CHUNK_BYTES  # type: ignore[attr-defined]
+        chunk_bytes = BALLAST_CHUNK_BYTES if self.conditions.evicts else CHUNK_BYTES
+        usual_bytes, parcels.CHUNK_BYTES = parcels.CHUNK_BYTES, chunk_bytes  # type: ignore[attr-defined]
         try:
             super().run(virtual_seconds)
         finally:

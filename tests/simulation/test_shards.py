@@ -6,12 +6,15 @@ from contextlib import closing
 
 import pytest
 
+from kvservice.commands.internal.shard_plans import GOAL
+from kvservice.keyspace.slots import slot_of
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.field_clients import hashes_of
 from kvservice.simulation.keyless_clients import KeylessClient
 from kvservice.simulation.lockers import register_of
+from kvservice.simulation.mixers import BALLAST_BYTES
 from kvservice.simulation.report import simulate
-from kvservice.simulation.shard_clients import Repeater
+from kvservice.simulation.shard_clients import Filler, Repeater
 from kvservice.simulation.shard_workloads import LOSSLESS_FAULTS, TAKER_FAULTS
 from kvservice.simulation.sharded_world import SHARD_FAULTS, ShardedWorld
 from replication.feature_level import NEWEST_LEVEL, OLDEST_SERVING_LEVEL
@@ -106,6 +109,27 @@ def test_scripts_and_key_listings_survive_slot_moves_upgrade_and_shard_replaceme
             assert world.counts["convergences"] < 40
             world.run(1.0)
     assert {host.cluster_level for host in world.all_hosts()} == {NEWEST_LEVEL}
+
+
+@pytest.mark.slow
+def test_slot_with_three_of_the_largest_simulated_values_moves_in_time_when_entries_pause(monkeypatch):
+    world = ShardedWorld(2, MOVING._replace(shards=2, pause_us=1_000_000, evicts=True, entry_pause_us=2_000))
+    slot, keys = slot_of(b"large"), [b"{large}%d" % number for number in range(3)]
+
+    def fill_and_move_slot(_seconds):
+        for client in world.clients:
+            client.is_closing |= isinstance(client, Filler)
+        world._until(10, world._is_plan_done, "there is no plan")
+        world.ask_leader([[b"SET", key, bytes(BALLAST_BYTES)] for key in keys])
+        world._until(10, lambda: world._leading_machine().databases[0].table.count_in_slot(slot) == 3, "no keys")
+        goal = bytearray(world.plan.goal)
+        goal[slot] = 1
+        world.ask_leader([[GOAL, b"%d" % world.plan.goal_version, bytes(goal), b"0", b"1"]])
+        world._until(10, lambda: world.plan.goal[slot] == 1, "the plan stays")
+
+    monkeypatch.setattr(world, "_safety", fill_and_move_slot)
+    world.run(0.001)
+    assert world.shards[1]._leading_machine().databases[0].table.count_in_slot(slot) == 3
 
 
 @pytest.mark.nightly
