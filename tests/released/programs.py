@@ -53,12 +53,10 @@ class Program(NamedTuple):
         """Let a node run this version from its next start on."""
         node.code, node.python = self.code, self.python
         node.level = self.level
-        node.environment.update(self.environment)
+        node.environment.update({"REDAN_COMPILED": None, **self.environment})
 
 
-TODAY: Final = Program(
-    ROOT, sys.executable, {"PYTHONPATH": os.environ.get("PYTHONPATH"), "REDAN_COMPILED": None}, NEWEST_LEVEL
-)
+TODAY: Final = Program(ROOT, sys.executable, {"PYTHONPATH": os.environ.get("PYTHONPATH")}, NEWEST_LEVEL)
 
 
 def released_program(commit: str) -> Program:
@@ -74,8 +72,8 @@ def released_program(commit: str) -> Program:
         pytest.skip(str(error))
     python_path = os.pathsep.join(str(code / folder) for folder in ("proto", "clients/python"))
     # A release without compiled modules, or without fallbacks, refuses the variable.
-    compiled = "no" if (code / "persistence" / "compiled.py").exists() else None
-    return Program(code, python, {"PYTHONPATH": python_path, "REDAN_COMPILED": compiled}, level)
+    fallbacks = {"REDAN_COMPILED": "no"} if (code / "persistence" / "compiled.py").exists() else {}
+    return Program(code, python, {"PYTHONPATH": python_path, **fallbacks}, level)
 
 
 def released_node(commit: str, folder: Path, *options: str) -> NodeProcess:
