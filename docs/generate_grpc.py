@@ -106,8 +106,9 @@ cancel 10,000 a second. The deadline of a call runs from its headers.
 **Shutdown**: a stopping node sends GOAWAY in two steps, so a call that is already on its way gets a status.
 
 **Slow clients**: a slow client does not delay others. ScanStream scans only as fast as its client reads. Pipeline stops
-accepting batches while 64 of them, or 16 MiB, are unanswered or unread. Watch fails if its client falls so far behind
-that the changes are no longer in the history.
+accepting batches while 64 of them, or 16 MiB, are unanswered, while `output_buffer_bytes_max` of replies are unread, or
+while the buffer budget is nearly full. So a client may write a long pipeline before it reads. Watch fails if its client
+falls so far behind that the changes are no longer in the history.
 
 **Health**: the [standard service](https://grpc.io/docs/guides/health-checking/) accepts the names `readiness`,
 `liveness` and `leader`, and those of KVService and ClusterService. With this service config, a gRPC client that has
