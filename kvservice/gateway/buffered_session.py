@@ -14,6 +14,7 @@ from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.limits.backpressure import LONG_REQUEST_BYTES, SHORT_REQUEST_BYTES, Backpressure
 from kvservice.dispatch.status import UniqueIds
 from kvservice.gateway.logins import Logins
+from kvservice.gateway.unparsed import Unparsed
 from kvservice.gateway.unsent import Unsent
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.limits import ARGUMENT_OVERHEAD_BYTES, Limits
@@ -58,9 +59,11 @@ class BufferedSession(Session):
         """The measured size of the backlog behind a blocked command, which ``_submitted`` then leaves out."""
         self._unread = NO_INPUT
         """Received bytes left for later event-loop iterations to parse. Reading is paused while there are any."""
+        self._unparsed: Unparsed | None = None
+        """The input behind ``_unread``, if there is any."""
         self._unsent = Unsent()
         self._waiting = self._unsent.deliveries
-        """Replies that are queued unencoded, because they are large or the client is not reading."""
+        """Replies that are queued, because they are large or the client is not reading."""
         self._out: list[bytes] = []
         """Encoded replies, written when their batch is done or at the end of the event-loop iteration."""
         self._out_bytes = 0
@@ -76,7 +79,34 @@ class BufferedSession(Session):
     @property
     def query_buffer_bytes(self) -> int:
         """Bytes received and not yet parsed."""
-        return self._parser.unread_bytes + len(self._unread)
+        return self._parser.unread_bytes + self._kept_input_bytes
+
+    @property
+    def _kept_input_bytes(self) -> int:
+        return len(self._unread) + (self._unparsed.size_bytes if self._unparsed is not None else 0)
+
+    def _keep_input(self, received: bytes) -> None:
+        """Put input behind all that waits to be parsed."""
+        if not self._unread:
+            self._unread = memoryview(received)
+        else:
+            if self._unparsed is None:
+                self._unparsed = Unparsed()
+            self._unparsed.add(received)
+        self._count_buffers()
+
+    def _take_input(self, size_bytes: int) -> memoryview:
+        """Remove and return the oldest input that waits to be parsed, up to a size."""
+        # An empty view would keep the whole read in memory.
+        taken, self._unread = self._unread[:size_bytes], self._unread[size_bytes:] or NO_INPUT
+        if not self._unread and self._unparsed is not None:
+            self._unread = memoryview(self._unparsed.take())
+            if not self._unparsed.size_bytes:
+                self._unparsed = None
+        return taken
+
+    def _drop_input(self) -> None:
+        self._unread, self._unparsed = NO_INPUT, None
 
     @property
     def query_room_bytes(self) -> int:
@@ -193,7 +223,7 @@ class BufferedSession(Session):
         size = 0
         if not (self.is_closed or self._awaits_login):
             size = self._parser.partial_bytes + self._unsent.memory_bytes + self.coming_bytes
-            size += len(self._unread) + self._blocked_bytes
+            size += self._kept_input_bytes + self._blocked_bytes
             size += self._encoded_bytes if self._is_write_paused else 0
             size += self.transaction.bytes if self.transaction is not None else 0
         if size != self._buffered_bytes:
@@ -203,7 +233,7 @@ class BufferedSession(Session):
     def _drop_buffers(self) -> None:
         self._backpressure.forget(self)
         # Pending calls may keep this object for long.
-        self._unread = NO_INPUT
+        self._drop_input()
         self._parser = Parser(self._limits)
         self._unsent.clear()
         self._out = []

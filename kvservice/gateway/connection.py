@@ -3,10 +3,15 @@
 A connection moves only forward through the values of ``Phase``. ``_go_on`` makes every step that has to wait for
 commands or replies, and runs whenever one of these has ended.
 
-Guarantees: replies are sent in command order. They are encoded only as fast as the client reads, and are queued as
-Python values until then (gateway/unsent). Reading pauses while a client has more than ``WRITE_BUFFER_BYTES`` of unread
-output. A client with more than ``output_buffer_bytes_max`` is disconnected once it stops reading. If a reply cannot be
-encoded or sent, the connection is closed and nothing is raised.
+Many clients send a whole pipeline before they read any reply, so the node must keep its commands or its replies until
+then. Either can be far larger than the other, so it keeps as much of each: commands wait while the unread output
+exceeds the waiting input by ``WRITE_BUFFER_BYTES``, or exceeds ``output_buffer_bytes_max``. Meanwhile the node
+*receives ahead* from a client that has stopped reading, up to ``query_buffer_bytes_max``. A client that goes on reading
+is only slowed down.
+
+Guarantees: replies are sent in command order. Large ones are encoded only as fast as the client reads, and are queued
+as Python values until then (gateway/unsent). A client that has reached either limit is disconnected once it neither
+reads nor sends. If a reply cannot be encoded or sent, the connection is closed and nothing is raised.
 Leaves to the caller: running the commands (dispatch) and accepting connections (gateway/listener).
 Bounds: reading pauses when more than ``PENDING_MAX`` submissions await a commit or more than ``BACKLOG_MAX`` input
 slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (front.pyx) may
@@ -37,11 +42,12 @@ from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import UniqueIds
 from kvservice.errors import RedanError, RequestError
 from kvservice.gateway.broken_transport import BrokenTransport
-from kvservice.gateway.buffered_session import NO_INPUT, BufferedSession
+from kvservice.gateway.buffered_session import BufferedSession
 from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.logins import Logins
 from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.output_limit import OutputLimit
+from kvservice.gateway.stall import CHECK_SECONDS, Stall
 from kvservice.node.acl.certificate_users import user_named_by
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
@@ -52,6 +58,7 @@ from kvservice.protocol.parser import Parsed, Parser
 from kvservice.protocol.reply import ErrorReply, PushReply, Reply, Several
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
 from kvservice.protocol.session import CONNECTION, Hold, Routing
+from kvservice.protocol.table import Args
 from kvservice.security.protected_mode import DENIED, denies
 from persistence.portable import set_keepalive
 
@@ -71,14 +78,8 @@ ITERATION_BYTES: Final = 1024 * 1024
 OUT_BYTES_MAX: Final = 64 * 1024
 """Larger output is written immediately. If the kernel leaves this much unsent, later replies stay unencoded."""
 WRITE_BUFFER_BYTES: Final = 1024 * 1024
-"""Unread output up to which input is still read: many clients send a whole pipeline before they read any reply."""
+"""Unread output up to which a client's commands always run."""
 EOF_POLL_SECONDS: Final = 0.05
-STALL_CHECK_SECONDS: Final = 1.0
-STALLED_CHECKS_MAX: Final = 3
-"""A client over its output limit is disconnected after this many consecutive checks find that it has read nothing.
-
-Checks are counted instead of seconds because a client cannot read while this node's event loop is blocked.
-"""
 CLOSING_SECONDS: Final = 5.0
 """How long a closing connection may send nothing, beyond the time that commands may wait for a leader and a commit."""
 TURN_TAKING: Final = frozenset({Hold.CALLS, Hold.PIPELINE, Hold.TURN, Hold.LONG_ENTRY})
@@ -139,11 +140,15 @@ class Connection(BufferedSession, asyncio.Protocol):
         self._is_slice_due = False
         self._is_sending_due = False
         self._is_end_due = False
+        self._stall: Stall | None = None
+        """None while the client keeps up with its replies."""
         self._is_stall_check_due = False
         self._written_bytes = 0
         """Total bytes handed to the transport."""
         self._outbox = outbox
         self._is_read_paused = False
+        self._is_receiving_ahead = False
+        """Whether the transport reads although ``_is_read_paused``. Its input is then not parsed."""
         self._output_limit = OutputLimit(this_node.config)
         self._phase = OPEN
         self._failure = b""
@@ -219,24 +224,28 @@ class Connection(BufferedSession, asyncio.Protocol):
         self.fd = -1
         self._unsent.clear()
         self._is_write_paused = False
-        # An entry may be being applied, so the input only joins the backlog now.
+        # An entry may be being applied, so the commands go on in a later turn.
         self._holds.hold_until_answered(self)
-        if self._phase is OPEN:
-            rest, self._unread = bytes(self._unread) + held, NO_INPUT
-            if rest:
-                self._submit(self._parser.feed(rest), len(rest))
-        self._drop_from_first_blocking_command()
-        if not self.has_input_ended:
-            self.eof_received()
-
-    def _drop_from_first_blocking_command(self) -> None:
-        """Shorten the backlog of a client that has gone. A blocking pop promises to take nothing for such a client."""
-        find = self._this_node.table.find
-        commands = chain.from_iterable(self.backlog)
-        kept = [*takewhile(lambda args: (spec := find(args[0])) is None or spec.blocking is None, commands)]
+        self._pause_reading()
+        if held:
+            self._keep_input(held)
+        kept = self._before_first_blocking([*chain.from_iterable(self.backlog)])
         self.backlog.clear()
         if kept:
             self.backlog.append(kept)
+        if not self.has_input_ended:
+            self.eof_received()
+
+    def _before_first_blocking(self, commands: list[Args]) -> list[Args]:
+        """Return the commands to run for a client that has gone. If one blocks, also drop the input behind them.
+
+        A blocking pop promises to take nothing for such a client.
+        """
+        find = self._this_node.table.find
+        kept = [*takewhile(lambda args: (spec := find(args[0])) is None or spec.blocking is None, commands)]
+        if len(kept) < len(commands):
+            self._drop_input()
+        return kept
 
     def data_received(self, data: bytes) -> None:
         """Parse a chunk of input and submit its commands. Hot path."""
@@ -247,13 +256,15 @@ class Connection(BufferedSession, asyncio.Protocol):
         stats.net_input_bytes += size
         stats.reads += 1
         self.last_active_s = self._loop.time()
-        if self._unread:
-            # The front had read this before reading was paused.
-            self._unread = memoryview(bytes(self._unread) + data)
+        if self._unread or self._is_receiving_ahead:
+            # Even otherwise, the front may have read this before reading was paused.
+            self._keep_input(data)
+            if self._stall is not None:
+                self._stall.note_sent(size)
+                self._resume_reading()
         elif (self._incomplete_bytes or self._backpressure.is_full) and self._wait_for_memory(size):
-            self._unread = memoryview(data)
             self._pause_reading()
-            self._count_buffers()
+            self._keep_input(data)
         elif size <= (READ_SLICE_BYTES if self._logins is None else UNAUTHENTICATED_SLICE_BYTES):
             self._submit(self._parser.feed(data, self.authenticated), size)
         elif self.authenticated and (parsed := self._parser.read_long_command(data)) is not None:
@@ -292,7 +303,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def _read_slice(self) -> None:
         self._is_slice_due = False
-        if self._phase is not OPEN or not self._wait_for_memory(len(self._unread)):
+        if self._unread and not self._wait_for_memory(len(self._unread)):
             self._parse_slice()
 
     def read_on(self) -> None:
@@ -302,8 +313,8 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def _parse_slice(self) -> None:
         """Parse the next slice of buffered input. The rest of a long argument is taken whole, which is cheap."""
-        if self._phase is not OPEN:
-            self._unread = NO_INPUT
+        if not self._unread:
+            # The connection has begun to close.
             return
         # A long password that has arrived is checked now, or the input behind it would count in gateway/logins.
         slices = 1 if self._logins is None else LOGIN_SLICES_MAX
@@ -311,21 +322,22 @@ class Connection(BufferedSession, asyncio.Protocol):
             parser = self._parser
             missing_bytes = self._parser.missing_bytes
             length = max(READ_SLICE_BYTES if self._logins is None else UNAUTHENTICATED_SLICE_BYTES, missing_bytes)
-            # An empty view would keep the whole read in memory.
-            data, self._unread = self._unread[:length], self._unread[length:] or NO_INPUT
+            data = self._take_input(length)
             if length == missing_bytes:
                 parsed = parser.continue_argument(data, self.authenticated)
             else:
                 parsed = parser.feed(bytes(data), self.authenticated)
+            if isinstance(self._transport, BrokenTransport):
+                parsed = Parsed(self._before_first_blocking(parsed.commands), None, parsed.error)
             self._submit(parsed, len(data))
             slices -= 1
-            if not slices or parsed.commands or not self._unread or self._phase is not OPEN:
+            if not slices or parsed.commands or not self._unread:
                 break
         self._track_login()
         if not self._unread and Hold.PIPELINE in self.holds:
             # The compiled front can take a client back only when all its commands are answered.
             self.is_slowed = True
-        self._resume_reading()
+        self._go_on()
 
     def eof_received(self) -> bool:
         """Handle a half-close: answer the commands already received, then close (``echo SET a b | nc``).
@@ -345,7 +357,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         blocked = self._blocked
         is_blocked = blocked.has_found_no_data(self)
         if is_blocked or waits_for_copies or blocked.may_lose_element(self):
-            if self.backlog and not is_blocked:
+            if (self.backlog or self._unread) and not is_blocked:
                 self.deliver([ErrorReply(RequestError(ABANDONED))])
             self.backlog.clear()
             self._end()
@@ -366,6 +378,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         self._is_write_paused = False
         # As in Redis, a client that reads is not idle.
         self.last_active_s = self._loop.time()
+        self._stall = None
         self._send_waiting()
         self._count_buffers()
         self._go_on()
@@ -449,20 +462,24 @@ class Connection(BufferedSession, asyncio.Protocol):
         if self.reply_mode != "on":
             replies = self._filter_by_reply_mode(replies)
         try:
-            if self._is_write_paused or self._waiting or self.coming_bytes or size_of(replies) > SLICE_BYTES:
-                # Queue the replies unencoded if the client is not reading, if earlier replies are still queued, or if
-                # encoding them in one go would block the event loop.
+            if self.coming_bytes or size_of(replies) > SLICE_BYTES:
+                # Encoding these in one go would block the event loop.
                 self.coming_bytes = 0
                 if replies:
                     self._unsent.add_replies(replies, self.protocol)
                 self._send_waiting()
                 self._apply_output_limits()
             elif replies:
-                # The common case: small replies for a client that keeps up.
                 encoded = encode_resp2(replies) if self.protocol == 2 else encode_resp3(replies)
-                self._stats.net_output_bytes += len(encoded)
-                self._stats.writes += 1
-                self._write(encoded)
+                if self._is_write_paused or self._waiting:
+                    self._unsent.add_encoded(encoded)
+                    self._send_waiting()
+                    self._apply_output_limits()
+                else:
+                    # The common case: small replies for a client that keeps up.
+                    self._stats.net_output_bytes += len(encoded)
+                    self._stats.writes += 1
+                    self._write(encoded)
         except Exception as error:
             self.reply_failed(error)
         # These replies may be the last ones that a close, or paused reading, was waiting for.
@@ -478,7 +495,7 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def _go_on(self) -> None:
         """Resume reading or finish closing, if the outstanding commands and replies allow it."""
-        if self._phase is OPEN:
+        if self._phase is OPEN or self._unread:
             self._resume_reading()
         elif not (self.is_closed or self._owes_replies or self._is_end_due):
             # The caller may be in the middle of this client's commands, and have further ones that nothing counts.
@@ -487,14 +504,14 @@ class Connection(BufferedSession, asyncio.Protocol):
 
     def _end_if_answered(self) -> None:
         self._is_end_due = False
-        if not (self.is_closed or self._owes_replies):
+        if not (self.is_closed or self._owes_replies or self._unread):
             self._end()
 
     def check_invariants(self) -> None:
         """Also assert that the connection does not wait for something that has already happened."""
         super().check_invariants()
         assert not self._waiting or self._is_write_paused or self._is_sending_due, "nothing sends the queued replies"
-        if self._phase is not OPEN:
+        if self._phase is not OPEN and not self._unread:
             assert self._owes_replies or self._is_end_due, "a connection that has all its replies has not closed"
         elif self._is_read_paused:
             assert self._is_slice_due or self._is_write_paused or not self._may_read, "nothing resumes reading"
@@ -556,28 +573,60 @@ class Connection(BufferedSession, asyncio.Protocol):
         # Otherwise the compiled front would write its replies ahead of those queued here, or into the middle of one.
         if (leave_fast_path := getattr(self._transport, "leave_fast_path", None)) is not None:
             leave_fast_path()
-        if self.output_buffer_bytes > WRITE_BUFFER_BYTES:
+        if self._waits_for_client:
             self._pause_reading()
-        if self.is_backed_up and not self._is_stall_check_due:
-            self._schedule_stall_check(0)
+        self._watch_stall()
 
-    def _schedule_stall_check(self, stalled_checks: int) -> None:
-        self._is_stall_check_due = True
-        check = partial(self._check_stalled, self._sent_bytes, stalled_checks)
-        self._loop.call_later(STALL_CHECK_SECONDS, self._guarded(check))
+    @property
+    def _waits_for_client(self) -> bool:
+        """Whether the client has to read, or to send more, before further commands of it run."""
+        bytes_max = min(WRITE_BUFFER_BYTES + self._kept_input_bytes, self._config.output_buffer_bytes_max)
+        return self.output_buffer_bytes > bytes_max
 
-    def _check_stalled(self, sent_bytes: int, stalled_checks: int) -> None:
-        """Disconnect a client that stays over its output limit without reading anything."""
+    @property
+    def _is_input_full(self) -> bool:
+        return self._kept_input_bytes >= self._this_node.budget.request_bytes_max
+
+    @property
+    def _may_receive_ahead(self) -> bool:
+        if self._phase is Phase.CLOSING:
+            # The input is dropped. The client may have to get rid of it before it reads its last replies.
+            return self._is_read_paused and self._is_write_paused
+        stall = self._stall
+        if stall is None or self._phase is not OPEN or not self._waits_for_client or self._is_input_full:
+            return False
+        # A client that only reads slowly must get nobody evicted. For one that cannot go on, the node chooses whom.
+        return stall.has_long_stopped_reading if self._this_node.buffers.is_nearly_full else stall.has_stopped_reading
+
+    def _watch_stall(self) -> None:
+        """Begin or stop to receive ahead, and check on the client for as long as that may change something."""
+        if self._transport is None or self.is_closed:
+            return
+        if self._is_read_paused and self._is_receiving_ahead != self._may_receive_ahead:
+            self._is_receiving_ahead = not self._is_receiving_ahead
+            if self._is_receiving_ahead:
+                self._transport.resume_reading()
+            else:
+                self._transport.pause_reading()
+        is_stuck = self._phase is OPEN and self._waits_for_client and not self._is_receiving_ahead
+        if self._is_write_paused and (is_stuck or self.is_backed_up) and not self._is_stall_check_due:
+            self._is_stall_check_due = True
+            if self._stall is None:
+                self._stall = Stall(self._sent_bytes)
+            self._loop.call_later(CHECK_SECONDS, self._guarded(partial(self._check_stall, self._stall)))
+
+    def _check_stall(self, stall: Stall) -> None:
+        """Disconnect a client that has reached a limit, and has gone silent."""
         self._is_stall_check_due = False
-        if self.is_closed or not self.is_backed_up:
-            return
-        stalled_checks = stalled_checks + 1 if self._sent_bytes == sent_bytes else 0
-        if stalled_checks < STALLED_CHECKS_MAX:
-            self._schedule_stall_check(stalled_checks)
-            return
-        log.warning(Event.CLIENT_TOO_SLOW, address=self.address, bytes=self.output_buffer_bytes)
-        self._stats.subscribers_closed += 1
-        self.close(after_replies=False)
+        stall.check(self._sent_bytes)
+        is_at_limit = self.is_backed_up or (self._is_input_full and self._waits_for_client)
+        if stall is self._stall and stall.is_silent and is_at_limit and not self.is_closed:
+            unread_bytes = self.output_buffer_bytes + self._kept_input_bytes
+            log.warning(Event.CLIENT_TOO_SLOW, address=self.address, bytes=unread_bytes)
+            self._stats.subscribers_closed += 1
+            self.close(after_replies=False)
+        else:
+            self._watch_stall()
 
     @property
     def _sent_bytes(self) -> int:
@@ -666,12 +715,15 @@ class Connection(BufferedSession, asyncio.Protocol):
             return False
         self._phase = phase
         self.is_closed = phase is Phase.CLOSED
+        if phase is not Phase.INPUT_ENDED:
+            self._drop_input()
         return True
 
     def _close_after_replies(self) -> None:
         if self._enter(Phase.CLOSING):
             self._end_if_answered()
             if not self.is_closed:
+                self._watch_stall()
                 self._check_closing(None)
 
     def _check_closing(self, sent_bytes: int | None) -> None:
@@ -719,12 +771,12 @@ class Connection(BufferedSession, asyncio.Protocol):
     def _may_read(self) -> bool:
         # Reading resumes at half of the command limits, so that it does not toggle with every reply.
         return (
-            self._phase is OPEN
+            (self._phase is OPEN or bool(self._unread))
             and not self.waits_for_memory
             and not self._awaits_slowed_writes
             and self.pending <= PENDING_MAX // 2
             and (len(self.backlog) <= BACKLOG_MAX // 2 if self.authenticated else not self.holds)
-            and self.output_buffer_bytes <= WRITE_BUFFER_BYTES
+            and not self._waits_for_client
             and self._transport is not None
             and not self._transport.is_closing()
         )
@@ -734,12 +786,14 @@ class Connection(BufferedSession, asyncio.Protocol):
             self.is_slowed = False
             if not self._unread:
                 self._return_incomplete_command()
-                self._is_read_paused = False
+                self._is_read_paused = self._is_receiving_ahead = False
                 self._transport.resume_reading()
             elif not self._is_slice_due:
                 # Buffered input is parsed before the socket is read again.
                 self._is_slice_due = True
                 self._loop.call_soon(self._guarded(self._read_slice))
+        if self._is_write_paused or self._is_receiving_ahead:
+            self._watch_stall()
 
     def _return_incomplete_command(self) -> None:
         """Let the compiled front see the next command from its start. Reads of a long pipeline end in the middle."""

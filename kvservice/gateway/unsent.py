@@ -1,7 +1,7 @@
-"""A connection's queue of replies and push messages, with replies left unencoded until the client can take them.
+"""A connection's queue of replies and push messages, with large replies left unencoded until the client can take them.
 
 Guarantees: output is produced in order, in slices of about SLICE_BYTES, however large a single reply or string is.
-Nothing is copied before its slice is requested.
+No large reply is copied before its slice is requested.
 Leaves to the caller: enforcing limits, and deciding when to request the next slice.
 """
 
@@ -27,6 +27,8 @@ class _Delivery:
     left_bytes: int
     memory_bytes: int
     is_push: bool
+    joined: bytearray | None = None
+    """The encoded replies that it consists of, as long as more can be added."""
 
 
 class Unsent:
@@ -47,6 +49,19 @@ class Unsent:
         """Queue replies. They are encoded in ``protocol`` even if a later HELLO switches the connection's."""
         self._add(_Delivery(_encoded(replies, protocol), size_of(replies), memory_of(replies), is_push=False))
 
+    def add_encoded(self, encoded: bytes) -> None:
+        """Queue short replies. They are joined, because a delivery takes far more memory than a reply such as OK."""
+        last = self.deliveries[-1] if self.deliveries else None
+        if last is None or last.joined is None or len(last.joined) + len(encoded) > SLICE_BYTES:
+            joined = bytearray()
+            self._add(last := _Delivery(map(bytes, [joined]), 0, 0, is_push=False, joined=joined))
+        assert last.joined is not None
+        last.joined += encoded
+        last.left_bytes += len(encoded)
+        last.memory_bytes += len(encoded)
+        self.size_bytes += len(encoded)
+        self.memory_bytes += len(encoded)
+
     def add_push(self, encoded: bytes) -> None:
         """Queue encoded push messages."""
         self.pushed_bytes += len(encoded)
@@ -56,6 +71,7 @@ class Unsent:
         """Return the next bytes to send, or b"" if the queue is empty."""
         while self.deliveries:
             first = self.deliveries[0]
+            first.joined = None
             encoded = next(first.slices, None)
             # The size is an estimate, so settle the remainder when a delivery ends.
             taken = first.left_bytes if encoded is None else min(first.left_bytes, len(encoded))

@@ -1,7 +1,7 @@
 """The share of the memory budget (node/memory_budget) for the buffers of all clients, on RESP, gRPC and HTTP.
 
-It counts what only the client can free: partly received commands, open transactions, commands behind a blocked one,
-and replies and messages that have not been sent yet.
+It counts what only the client can free: partly received commands, open transactions, commands behind a blocked one or
+behind unread replies, and replies and messages that have not been sent yet.
 
 Guarantees: when ``hold`` returns, the total is within the budget. The client that is evicted is the one, among those
 with large buffers, whose buffers have not shrunk for the longest time. So a client that reads its replies is not
@@ -52,6 +52,18 @@ class ClientBuffers:
         if growth > 0:
             self.make_room()
 
+    @property
+    def is_nearly_full(self) -> bool:
+        """Whether a client that can wait should take no more, because that might soon get one evicted."""
+        return self.held_bytes > self._bytes_max * 15 // 16
+
+    @property
+    def _bytes_max(self) -> int:
+        budget = self._budget
+        if budget.free_bytes < budget.evicting_free_bytes:
+            return min(budget.all_clients_bytes_max, budget.buffer_bytes_max)
+        return budget.all_clients_bytes_max
+
     def may_pin(self, size_bytes: int) -> bool:
         """Return whether there is room for bytes that cannot be evicted.
 
@@ -72,11 +84,9 @@ class ClientBuffers:
 
     def make_room(self) -> None:
         """Evict clients until the rest fit. Also call it regularly, because the room shrinks as the process grows."""
-        budget, bytes_max = self._budget, self._budget.all_clients_bytes_max
-        if self.held_bytes > budget.buffer_bytes_max:
-            budget.measure()
-            if budget.free_bytes < budget.evicting_free_bytes:
-                bytes_max = min(bytes_max, budget.buffer_bytes_max)
+        if self.held_bytes > self._budget.buffer_bytes_max:
+            self._budget.measure()
+        bytes_max = self._bytes_max
         while self.held_bytes > bytes_max and self._held:
             holder = self._next_to_evict()
             size_bytes = self._held.pop(holder)
