@@ -168,6 +168,6 @@ def test_worker_pool_lowers_the_priority_of_simulations_only(tmp_path: Path) -> 
 
 
 def test_paths_listed_in_test_selection_plugin_exist() -> None:
-    named = [*targets.BASIC_PATHS, *worker_pool.COMPUTING_PATHS]
+    named = [*targets.BASIC_PATHS]
     named += sum((targets.MARKED_PATHS | targets.JOB_PATHS).values(), ())
     assert [path for path in named if not (ROOT / path).exists()] == []

@@ -95,7 +95,9 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
     terminalreporter.write_sep("=", f"slowest {SLOWEST_FILES} files")
     for row in summed(test._replace(name=file_of(test.name)) for test in tests)[:SLOWEST_FILES]:
         terminalreporter.write_line(f"{row.elapsed_s:6.1f}s {row.name}")
-    write_rows(config.rootpath / MEASURED / f"{run_of(parts)}.tsv", tests)
+    # The nightly tests run in several stages, so the times of other tests are kept.
+    path, names = config.rootpath / MEASURED / f"{run_of(parts)}.tsv", {test.name for test in tests}
+    write_rows(path, [*tests, *(row for row in (read_rows(path) if path.exists() else []) if row.name not in names)])
 
 
 def processor_s() -> float:

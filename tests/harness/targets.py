@@ -19,7 +19,7 @@ import pytest
 
 from tests.harness.sizes import sized
 
-pytest_plugins = ["tests.harness.durations", "tests.harness.interpreters"]
+pytest_plugins = ["tests.harness.descriptors", "tests.harness.durations", "tests.harness.interpreters"]
 
 BEYOND_MAKE_TEST: Final = ("slow", "tools", "root", "checkers")
 
@@ -68,6 +68,22 @@ MARKED_PATHS: Final = {
         "tests/system/test_protected_mode.py",
         "tests/system/test_read_modes.py",
     ),
+    # Simulations and sweeps. They must not start nodes, because the fork servers would keep their low priority in CI.
+    "deterministic": (
+        "tests/simulation/",
+        "tests/kvservice/dispatch/forwarding/test_conversations.py",
+        "tests/kvservice/dispatch/scripts/test_every_command_in_a_script.py",
+        "tests/kvservice/dispatch/slicing/test_commands_during_a_pause.py",
+        "tests/kvservice/dispatch/slicing/test_long_entries.py",
+        "tests/kvservice/dispatch/test_every_command_in_multi.py",
+        "tests/kvservice/dispatch/test_every_route.py",
+        "tests/kvservice/keyspace/test_paged_string.py",
+        "tests/kvservice/search/test_random_indexes.py",
+        "tests/kvservice/state_machine/test_draft.py",
+        "tests/kvservice/state_machine/test_snapshot_equivalence.py",
+        "tests/kvservice/structures/",
+        "tests/replication/test_lease_model.py",
+    ),
     "slow": ("tests/kvservice/state_machine/test_snapshot_equivalence.py",),
 }
 BASIC_PATHS: Final = (
@@ -86,7 +102,6 @@ BASIC_PATHS: Final = (
     "tests/system/test_cluster.py",
     "tests/system/test_durability.py",
     # The mistakes that are easiest to make in a change.
-    "tests/released/test_declared_levels.py",
     "tests/test_compiled_modules.py",
     "tests/test_docs.py",
 )

@@ -2,7 +2,7 @@
 
 Guarantees: the longest files start first, so that the run does not end with one busy worker. A worker takes a whole
 file, so a module's fixtures are set up once, unless an idle worker takes over a part of the file at the end. As root,
-tests that only compute run at a low priority, so that they do not starve the real nodes of other tests.
+deterministic tests run at a low priority, so that they do not starve the real nodes of other tests.
 """
 
 from __future__ import annotations
@@ -22,22 +22,6 @@ from xdist.scheduler.worksteal import MIN_PENDING, WorkStealingScheduling
 
 from tests.harness.durations import file_of, run_of, seconds_in
 
-COMPUTING_PATHS: Final = (
-    "tests/simulation/",
-    "tests/kvservice/dispatch/forwarding/test_conversations.py",
-    "tests/kvservice/dispatch/scripts/test_every_command_in_a_script.py",
-    "tests/kvservice/dispatch/slicing/test_commands_during_a_pause.py",
-    "tests/kvservice/dispatch/slicing/test_long_entries.py",
-    "tests/kvservice/dispatch/test_every_command_in_multi.py",
-    "tests/kvservice/dispatch/test_every_route.py",
-    "tests/kvservice/keyspace/test_paged_string.py",
-    "tests/kvservice/search/test_random_indexes.py",
-    "tests/kvservice/state_machine/test_draft.py",
-    "tests/kvservice/state_machine/test_snapshot_equivalence.py",
-    "tests/kvservice/structures/",
-    "tests/replication/test_lease_model.py",
-)
-"""Simulations and sweeps. They must not start nodes, because the fork servers would keep the low priority."""
 NICENESS: Final = 10
 SLOWDOWN: Final = 10
 """How many times less of a busy core a process gets with NICENESS."""
@@ -83,7 +67,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def has_low_priority(item: pytest.Item) -> bool:
-    return item.nodeid.startswith(COMPUTING_PATHS) and may_raise_priority()
+    return item.get_closest_marker("deterministic") is not None and may_raise_priority()
 
 
 @cache

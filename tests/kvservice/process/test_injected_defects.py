@@ -135,7 +135,7 @@ def functions_that_leave_a_client_waiting(folder, use, is_chosen):
 
         if not asyncio.run(run(folder / str(number), use, fail)):
             found.append(broken.co_qualname)
-    gc.collect()
+        gc.collect()
     return found
 
 
