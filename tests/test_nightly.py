@@ -21,7 +21,7 @@ def note(request):
 """
 FILES = {
     ".gitignore": "build\n__pycache__\n.pytest_cache",
-    "pytest.ini": "[pytest]\ntimeout = 60\naddopts = -p xdist -p timeout -p tests.harness.targets --import-mode=importlib",
+    "pytest.ini": "[pytest]\ntimeout = 60\naddopts = -p xdist -p timeout -p tests.harness.targets",
     "tests/simulation/test_a.py": NOTING + "def test_simulated(): pass",
     "tests/system/test_b.py": NOTING
     + """

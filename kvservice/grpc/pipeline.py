@@ -5,11 +5,12 @@ wait for the same commit. On the compiled server, a short batch of an idle strea
 arrives, and a short response is sent as soon as the replies are there.
 
 Guarantees: each batch gets one response, in order, with one value per command. A stream error is reported after the
-responses to all earlier batches. A client that does not read is not read from: at most ``BATCHES_MAX`` batches, of
-``BATCH_BYTES`` in total (plus the last one), are outstanding, and no batch is run while
-``output_buffer_bytes_max`` of replies are unsent. A stream reads ahead only while its decoded commands take less than
-half of the room that is left for them (grpc/decoded_memory). A stream that is closed from outside stops immediately,
-and its client gets the status after the response that is being sent.
+responses to all earlier batches. At most ``BATCHES_MAX`` batches, of ``BATCH_BYTES`` in total (plus the last one), are
+in the stream's window. A client may send many more before it reads, so an answered batch leaves the window early if
+node/client_buffers has room for its replies. No batch is run while ``output_buffer_bytes_max`` of replies are unsent.
+A stream reads ahead only while its decoded commands take less than half of the room that is left for them
+(grpc/decoded_memory). A stream that is closed from outside stops immediately, and its client gets the status after the
+response that is being sent.
 From its first ``ordered`` batch on, a stream stops at a temporary failure (protocol/ordering, grpc/pipeline_order).
 Leaves to the caller: admitting the call and sending its status.
 """
@@ -54,6 +55,8 @@ AT_ONCE_BYTES_MAX: Final = 64 * 1024
 """For a longer batch, waking the tasks costs next to nothing."""
 REFUSAL_BYTES: Final = 512
 """The error of a refused command, which is kept until its response is written."""
+UNREAD_BATCH_BYTES: Final = 1024
+"""What an answered batch takes beside its replies."""
 CHECK_SECONDS: Final = 0.5
 """How long the response to resent reads waits for the next batch. A client may send none until it has the response."""
 
@@ -85,10 +88,12 @@ class Pipeline:
         self._gate = gate
         self._context = context
         self._loop = loop
-        self._batches: Queue[Batch | RedanError | None] = Queue(BATCHES_MAX)
+        self._batches: Queue[Batch | RedanError | None] = Queue()
         """Submitted batches in order. An error or None ends the stream."""
+        self._window: deque[Batch] = deque()
+        """The latest batches whose responses have not been written. They count as requests."""
         self._bytes = 0
-        """Bytes of requests whose responses have not been written."""
+        """The size of those, and of the batch that is being submitted."""
         self._decoded = gate.requests.decoded
         self._decoded_bytes = 0
         """What the commands that are not answered yet take beyond that."""
@@ -201,9 +206,12 @@ class Pipeline:
                 size_bytes, raw = len(raw), None
                 # Backpressure: wait until the writer has sent earlier responses. A batch that was read and is not
                 # submitted would count nowhere, so the next one is taken to be as long as this one.
-                while self._bytes and not self._has_room(session, size_bytes, decoded_bytes):
-                    self._room.clear()
-                    await self._room.wait()
+                while self._outstanding and not self._has_room(session, size_bytes, decoded_bytes):
+                    if self._may_leave_window():
+                        self._keep_replies(session, self._leave_window())
+                    else:
+                        self._room.clear()
+                        await self._room.wait()
                 await self._gate.requests.wait_for_room(size_bytes)
         except grpc.aio.InternalError:
             await put(SessionEnded())  # the client has gone
@@ -214,10 +222,32 @@ class Pipeline:
     def _has_room(self, session: ApiSession, size_bytes: int, decoded_bytes: int) -> bool:
         """Return whether a batch of this size may be read before the earlier ones are done."""
         return (
-            self._bytes + size_bytes <= BATCH_BYTES
+            len(self._window) < BATCHES_MAX
+            and (not self._window or self._bytes + size_bytes <= BATCH_BYTES)
             and session.kept_bytes < self._backend.config.output_buffer_bytes_max
             and (not self._decoded_bytes or self._decoded_bytes + decoded_bytes <= self._decoded.free_bytes // 2)
         )
+
+    def _may_leave_window(self) -> bool:
+        """Return whether the oldest batch of the window has its replies, and the node has room to keep them."""
+        if not self._window or self._backend.this_node.buffers.is_nearly_full:
+            return False
+        replies = self._window[0].submitted.replies
+        return replies.done() and not replies.cancelled() and replies.exception() is None
+
+    def _leave_window(self) -> Batch:
+        batch = self._window.popleft()
+        self._bytes -= batch.size_bytes
+        self._gate.requests.give_back(batch.size_bytes)
+        return batch
+
+    def _keep_replies(self, session: ApiSession, batch: Batch) -> None:
+        """Count an answered batch as the client's memory. Its session has counted long replies already."""
+        replies = batch.submitted.replies
+        size_bytes = UNREAD_BATCH_BYTES + min(size_of(replies.result()), SHORT_BYTES_MAX)
+        if batch.resent or batch.refused or batch.submitted.commands:
+            size_bytes += batch.size_bytes + batch.decoded_bytes
+        session.keep_bytes(replies, size_bytes)
 
     def _take(self, size_bytes: int) -> None:
         self._gate.requests.take(size_bytes)
@@ -278,9 +308,11 @@ class Pipeline:
             submitted = Submitted([], self._backend.machine.index, self._loop.create_future())
             submitted.replies.set_result([])
         self._outstanding += 1
-        self._unanswered.append(Batch(request.batch_id, size_bytes, decoded_bytes, submitted, refused, resent))
+        batch = Batch(request.batch_id, size_bytes, decoded_bytes, submitted, refused, resent)
+        self._unanswered.append(batch)
+        self._window.append(batch)
         self._has_read.set()
-        return self._unanswered[-1]
+        return batch
 
     async def _read_as(self, session: ApiSession, read_mode: kv_pb2.ReadMode, commands: list[Args]) -> None:
         """Switch to a batch's read mode, after all earlier batches are answered. Raise InvalidField."""
@@ -333,8 +365,8 @@ class Pipeline:
         session.release(batch.submitted.replies)
         if self._last is batch.submitted.replies:
             self._last = None
-        self._bytes -= batch.size_bytes
-        self._gate.requests.give_back(batch.size_bytes)
+        if self._window and self._window[0] is batch:
+            self._leave_window()
         self._room.set()
 
     def _answer_next(self) -> None:

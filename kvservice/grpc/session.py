@@ -263,8 +263,12 @@ class ApiSession(IndexedSession[Submitted]):
     def keep(self, submission: Future[list[Reply]], replies: list[Reply]) -> None:
         """Account for replies until they are released. The client memory limit may close the session."""
         self.coming_bytes = 0
-        self._kept[submission] = memory_bytes = memory_of(replies)
-        self.kept_bytes += memory_bytes
+        self.keep_bytes(submission, memory_of(replies))
+
+    def keep_bytes(self, submission: Future[list[Reply]], size_bytes: int) -> None:
+        """Add to the memory that a batch holds until it is released."""
+        self._kept[submission] = self._kept.get(submission, 0) + size_bytes
+        self.kept_bytes += size_bytes
         self._count_buffers()
 
     def release(self, submission: Future[list[Reply]]) -> None:

@@ -69,8 +69,8 @@ class Event(StrEnum):
     )
     CLIENT_TOO_SLOW = (
         "client_too_slow",
-        "A client stopped reading with more than `output_buffer_bytes_max` unread. It was disconnected, or its gRPC "
-        "calls were ended.",
+        "A client stopped reading with more than `output_buffer_bytes_max` unread, or with `query_buffer_bytes_max` of "
+        "commands behind unread replies. It was disconnected, or its gRPC calls were ended.",
     )
     REPLY_FAILED = (
         "reply_failed",

@@ -5,16 +5,18 @@ import ssl
 import threading
 from contextlib import contextmanager, suppress
 
+import grpc
 import pytest
 import redis
 
 from kvservice.protocol.encoding import encode_commands, encode_resp2
+from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.grpc_aio import ON_GRPC_AIO
-from tests.harness.process import NodeProcess
+from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.sizes import first_in_ci
-from tests.harness.tls_nodes import Certificates, tls_options
+from tests.harness.tls_nodes import Certificates, address_of, tls_options
 from tests.harness.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -133,6 +135,24 @@ def test_ordinary_pipeline_of_redis_py_runs_once(tmp_path):
             pipeline.set(f"page:{number}", b"x" * 1000).get(f"page:{number}")
         assert pipeline.execute() == [1, *[True, b"x" * 1000] * 20_000]
         assert client.get("runs") == b"1"
+
+
+@pytest.mark.parametrize("front", first_in_ci(["yes", "no"]))
+@pytest.mark.parametrize(("batches", "pairs"), [(100, 1000), pytest.param(20_000, 1, marks=pytest.mark.nightly)])
+async def test_grpc_pipeline_that_is_written_whole_before_it_is_read_is_answered(tmp_path, front, batches, pairs):
+    def value_of(number):
+        return (b"%d" % number).ljust(1000, b".")
+
+    with NodeProcess(tmp_path, "--grpc-front", front) as node:
+        async with grpc.aio.insecure_channel(address_of(node, "grpc")) as channel:
+            call = kv_pb2_grpc.KVServiceStub(channel).Pipeline(timeout=3 * TIMEOUT_S)
+            for number in range(batches):
+                pair = [kv_pb2.Command(args=[b"SET", b"key", value_of(number)]), kv_pb2.Command(args=[b"GET", b"key"])]
+                await call.write(kv_pb2.PipelineRequest(commands=pair * pairs))
+            await call.done_writing()
+            values = [{value.bulk for value in response.values[1::2]} async for response in call]
+    is_equal = values == [{value_of(number)} for number in range(batches)]
+    assert is_equal
 
 
 @pytest.fixture

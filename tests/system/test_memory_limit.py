@@ -15,7 +15,12 @@ from tests.harness.process import readyz
 from tests.harness.tls_nodes import Certificates, tls_options
 from tests.system.memory_loads import GRPC, KEYS, LOADS, PATIENT, noise, running, value
 
-pytestmark = [pytest.mark.nightly, pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")]
+# The loads need both cores, and a leader that other tests starve for an election timeout is rightly replaced.
+pytestmark = [
+    pytest.mark.nightly,
+    pytest.mark.alone,
+    pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc"),
+]
 
 LIMIT_MB = 1024
 POD = (

@@ -202,21 +202,22 @@ async def test_grpc_pipeline_applies_backpressure_when_client_does_not_read(node
 
     sender = asyncio.create_task(send())
     gate = running.api.gate
-    size = batch(0, *["GET large"] * 4).ByteSize()
-    await until(lambda: gate.requests.size_bytes >= BATCHES_MAX * size)
-    # The server goes on for others, and takes no further batch of this client, which has hundreds to send.
     size = batch(999, *["GET large"] * 4).ByteSize()
+    buffers, limit = running.replica.this_node.buffers, running.replica.this_node.config.output_buffer_bytes_max
+    await until(lambda: buffers.held_bytes >= limit)
+    # The server goes on for others, and takes no further batch of this client, which has hundreds to send.
     for _ in range(50):
         assert (await client.execute(b"PING")).status == "PONG"
-        assert gate.requests.size_bytes <= (BATCHES_MAX + 2) * size
+        assert gate.requests.size_bytes <= BATCHES_MAX * size
+        assert buffers.held_bytes <= limit + BATCHES_MAX * 1_010_000
     for number in range(20):
         response = await next_of(call)
         assert response.batch_id == number
         assert [len(value.bulk) for value in response.values] == [1_000_000] * 4
     sender.cancel()
     call.cancel()
-    await until(lambda: gate.requests.size_bytes == 0)
-    assert not running.replica.this_node.sessions
+    await until(lambda: not running.replica.this_node.sessions)
+    await until(lambda: gate.requests.size_bytes == buffers.held_bytes == 0)
 
 
 async def test_grpc_pipeline_limits_total_size_of_unanswered_batches(node: Node) -> None:
