@@ -76,7 +76,7 @@ LOGIN_SLICES_MAX: Final = 2 * UNAUTHENTICATED_BULK_BYTES_MAX // UNAUTHENTICATED_
 ITERATION_BYTES: Final = 1024 * 1024
 """Approximate output per connection and event-loop iteration, for a client that reads as fast as it is written to."""
 OUT_BYTES_MAX: Final = 64 * 1024
-"""Larger output is written immediately. If the kernel leaves this much unsent, later replies stay unencoded."""
+"""Larger output is written immediately. If the kernel leaves this much unsent, later replies are queued."""
 WRITE_BUFFER_BYTES: Final = 1024 * 1024
 """Unread output up to which a client's commands always run."""
 EOF_POLL_SECONDS: Final = 0.05
@@ -257,7 +257,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         stats.reads += 1
         self.last_active_s = self._loop.time()
         if self._unread or self._is_receiving_ahead:
-            # Even otherwise, the front may have read this before reading was paused.
+            # Unless the node receives ahead, the front had read this before reading was paused.
             self._keep_input(data)
             if self._stall is not None:
                 self._stall.note_sent(size)
