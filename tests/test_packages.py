@@ -67,11 +67,18 @@ def test_build_refuses_the_pythons_that_the_package_excludes(monkeypatch: pytest
         ("helm/redan/Chart.yaml", r'^(?:version|appVersion): "?([^"\n]+)'),
         ("Dockerfile", r"^ARG VERSION=(.+)"),
         ("clients/python/pyproject.toml", r'^version = "(.+)"'),
+        ("clients/java/pom.xml", r"^  <version>(.+)<"),
+        ("clients/java/README.md", r"^  <version>(.+)<"),
+        ("clients/node/package.json", r'^  "version": "(.+)"'),
+        ("clients/node/package-lock.json", r'"name": "redan-client",\s+"version": "(.+)"'),
+        ("clients/rust/Cargo.toml", r'^version = "(.+)"'),
+        ("clients/rust/Cargo.lock", r'^name = "redan-client"\nversion = "(.+)"'),
         ("CHANGELOG.md", r"\A(?:(?!^## ).*\n)+## \[(.+)]"),
         ("README.md", r"/redan:(\S+)"),
         ("SECURITY.md", r"newest release, (\S+),"),
     ],
 )
-def test_version_in_chart_dockerfile_and_docs_matches_pyproject(name, pattern):
+def test_version_in_chart_dockerfile_clients_and_docs_matches_pyproject(name, pattern):
+    """A Go module has no version in its files."""
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     assert set(re.findall(pattern, (ROOT / name).read_text(), re.MULTILINE)) == {version}

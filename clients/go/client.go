@@ -305,11 +305,10 @@ func invokeWithin[Q any, R answer](
 	hasID = hasID && withID.GetRequestId() != ""
 	var sent time.Time // when the first attempt of unknown outcome began
 	for {
-		isRepeat := hasID && attempts.unknown != nil
 		address := c.find(ctx, attempts)
-		connection, failure := c.connectToWrite(ctx, address, attempts.mayWait, isRepeat, attempts.probe(time.Now()))
+		connection, failure := c.connect(ctx, address, attempts.mayWait, attempts.probe(time.Now()))
 		if failure == nil {
-			if isRepeat {
+			if hasID && attempts.unknown != nil {
 				message, age := withID.ProtoReflect(), ageSince(sent).ProtoReflect()
 				message.Set(message.Descriptor().Fields().ByName("request_age"), protoreflect.ValueOfMessage(age))
 			} else {
@@ -319,15 +318,13 @@ func invokeWithin[Q any, R answer](
 			response, err := call(kvv1.NewKVServiceClient(connection), limited, request)
 			cancel()
 			connection.release()
-			if err != nil {
-				failure = errorOfCall(err)
-			} else if failure = connection.check(response.GetHeader()); failure == nil {
+			if err == nil {
 				c.routes.answered(response.GetHeader())
 				return response, nil
 			}
+			failure = errorOfCall(err)
 		}
-		mayRepeat := runsOnce && (!hasID || isCoveredByID(failure))
-		if err := c.pause(ctx, attempts, address, failure, mayRepeat); err != nil {
+		if err := c.pause(ctx, attempts, address, failure, runsOnce); err != nil {
 			var none R
 			return none, err
 		}
@@ -360,6 +357,9 @@ func (c *Client) pause(ctx context.Context, attempts *attempts, address string, 
 func (c *Client) avoidIfAtFault(address string, failure *Error) {
 	if address != "" && isNodeAtFault(failure) {
 		c.routes.failed(address, time.Now())
+	}
+	if failure.Reason == "WRONG_CLUSTER" {
+		c.connections.retire(address)
 	}
 }
 
@@ -417,23 +417,6 @@ func (c *Client) connect(ctx context.Context, address string, mayWait bool, limi
 	return connection, nil
 }
 
-// connectToWrite is like connect. isRepeat means that the call has a write that may have been applied. It then fails
-// unless the cluster heeds request_age: any other may have forgotten the id, and would apply the write again.
-func (c *Client) connectToWrite(
-	ctx context.Context, address string, mayWait, isRepeat bool, limit time.Duration,
-) (*connection, *Error) {
-	if isRepeat && !c.routes.heedsRequestAge() {
-		if _, failure := c.statusAt(ctx, address, limit); failure != nil { // the level may have risen
-			return nil, ofRead(failure)
-		}
-		if !c.routes.heedsRequestAge() {
-			text := "below feature level 8, the cluster could apply the write twice"
-			return nil, &Error{Code: codes.FailedPrecondition, Message: text, outcome: ErrRejected}
-		}
-	}
-	return c.connect(ctx, address, mayWait, limit)
-}
-
 func (c *Client) statusAt(ctx context.Context, address string, limit time.Duration) (*clusterv1.StatusResponse, *Error) {
 	connection, failure := c.connections.checkout(address, false)
 	if failure != nil {
@@ -463,10 +446,10 @@ func (c *Client) askStatus(
 		c.routes.adopt(clusterID)
 	} else if !c.routes.isOwn(clusterID) {
 		connection.isMisrouted.Store(true)
-		return nil, otherCluster(connection.address, clusterID, ErrNotApplied)
+		text := connection.address + " leads to another cluster, " + clusterID
+		return nil, &Error{Code: codes.Unavailable, Reason: "WRONG_CLUSTER", Message: text, outcome: ErrNotApplied}
 	}
 	connection.clusterID.Store(&clusterID)
-	c.routes.learnedLevel(status.GetHeader())
 	return status, nil
 }
 

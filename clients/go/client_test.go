@@ -29,7 +29,6 @@ type node struct {
 	clusterv1.UnimplementedClusterServiceServer
 	shardv1.UnimplementedShardServiceServer
 	address string
-	stop    func()
 
 	mutex    sync.Mutex
 	ids      []string // request ids of the writes that came
@@ -50,8 +49,6 @@ type node struct {
 	statusFailure error
 	statusCalls   atomic.Int32
 	shardIDs      []string
-	clusterID     string // in the header of Increment
-	level         atomic.Uint32
 	received      atomic.Int32 // calls of KVService
 	held          atomic.Int32 // how many more of them are never answered
 }
@@ -77,7 +74,7 @@ func (n *node) Increment(ctx context.Context, request *kvv1.IncrementRequest) (*
 	if err := n.next(ctx, request.GetRequestId()); err != nil {
 		return nil, err
 	}
-	header := &kvv1.ResponseHeader{Term: n.term, ClusterId: n.clusterID, FeatureLevel: n.level.Load()}
+	header := &kvv1.ResponseHeader{Term: n.term}
 	return &kvv1.IncrementResponse{Header: header, Value: 7}, nil
 }
 
@@ -97,9 +94,7 @@ func (n *node) Execute(ctx context.Context, request *kvv1.ExecuteRequest) (*kvv1
 
 func (n *node) Status(context.Context, *clusterv1.StatusRequest) (*clusterv1.StatusResponse, error) {
 	n.statusCalls.Add(1)
-	status := n.status()
-	status.Header = &kvv1.ResponseHeader{ClusterId: status.GetClusterId(), FeatureLevel: n.level.Load()}
-	return status, n.statusFailure
+	return n.status(), n.statusFailure
 }
 
 func (n *node) ListShards(context.Context, *shardv1.ListShardsRequest) (*shardv1.ListShardsResponse, error) {
@@ -162,23 +157,17 @@ func (n *node) Pipeline(stream grpc.BidiStreamingServer[kvv1.PipelineRequest, kv
 	}
 }
 
-// serve starts a stand-in on a port that the kernel chooses.
-func serve(t *testing.T) *node {
-	t.Helper()
-	return serveAt(t, "127.0.0.1:0")
-}
-
 // streamsMax is what a real node allows on one connection.
 const streamsMax = 1000
 
-func serveAt(t *testing.T, address string) *node {
+// serve starts a stand-in on a port that the kernel chooses.
+func serve(t *testing.T) *node {
 	t.Helper()
-	listener, err := net.Listen("tcp", address)
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	one := &node{address: listener.Addr().String()}
-	one.level.Store(8)
 	one.status = func() *clusterv1.StatusResponse { return leading(one, one) }
 	unary := func(ctx context.Context, request any, call *grpc.UnaryServerInfo, next grpc.UnaryHandler) (any, error) {
 		if err := one.arrived(ctx, call.FullMethod); err != nil {
@@ -194,7 +183,6 @@ func serveAt(t *testing.T, address string) *node {
 	}
 	server := grpc.NewServer(
 		grpc.MaxConcurrentStreams(streamsMax), grpc.UnaryInterceptor(unary), grpc.StreamInterceptor(streaming))
-	one.stop = server.Stop
 	shardv1.RegisterShardServiceServer(server, one)
 	kvv1.RegisterKVServiceServer(server, one)
 	clusterv1.RegisterClusterServiceServer(server, one)

@@ -3,7 +3,6 @@ package redan
 import (
 	"context"
 	"errors"
-	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -11,13 +10,9 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
-
-	"github.com/redan-kv/redan/clients/go/kvv1"
 )
 
 const (
@@ -32,17 +27,15 @@ const (
 )
 
 // connection is one connection to a node. At an address that the caller did not give, each call names its cluster,
-// and a node of another cluster refuses it. A node of 0.6.0 does not, so such a connection also connects only once: gRPC
-// would reconnect to whatever is at the address then.
+// and a node of another cluster refuses it.
 type connection struct {
 	*grpc.ClientConn
 	address string
 	isGiven bool
 
-	calls        atomic.Int32
-	hasConnected atomic.Bool
-	isMisrouted  atomic.Bool            // another cluster has answered on it
-	clusterID    atomic.Pointer[string] // of the client's own cluster, once Status has returned it
+	calls       atomic.Int32
+	isMisrouted atomic.Bool            // another cluster has answered at its address, so a new one takes its place
+	clusterID   atomic.Pointer[string] // of the client's own cluster, once Status has returned it
 }
 
 // release makes room for another call.
@@ -65,39 +58,6 @@ func (c *connection) withClusterID(ctx context.Context) context.Context {
 		return ctx
 	}
 	return metadata.AppendToOutgoingContext(ctx, "redan-cluster-id", *c.clusterID.Load())
-}
-
-// check fails if another cluster has answered, as when a proxy has changed its target.
-func (c *connection) check(header *kvv1.ResponseHeader) *Error {
-	answered, expected := header.GetClusterId(), c.clusterID.Load()
-	if c.isGiven || answered == "" || answered == *expected {
-		return nil
-	}
-	c.isMisrouted.Store(true)
-	return otherCluster(c.address, answered, ErrOutcomeUnknown)
-}
-
-func otherCluster(address, clusterID string, outcome error) *Error {
-	text := address + " leads to another cluster, " + clusterID
-	return &Error{Code: codes.Unavailable, Reason: "WRONG_CLUSTER", Message: text, outcome: outcome}
-}
-
-// isSpent reports whether a new connection has to take its place.
-func (c *connection) isSpent() bool {
-	if !c.hasConnected.Load() {
-		return false
-	}
-	state := c.GetState()
-	return state == connectivity.Idle || state == connectivity.TransientFailure || c.isMisrouted.Load()
-}
-
-func (c *connection) dialOnce(ctx context.Context, address string) (net.Conn, error) {
-	if c.hasConnected.Load() {
-		return nil, errors.New("the connection to " + address + " has ended")
-	}
-	made, err := new(net.Dialer).DialContext(ctx, "tcp", address)
-	c.hasConnected.Store(err == nil)
-	return made, err
 }
 
 // connections are those of one client, each made when it is first needed. Short calls share one connection to a node.
@@ -126,14 +86,14 @@ func (c *connections) checkout(address string, mayWait bool) (*connection, *Erro
 	}
 	key := pool{address, mayWait}
 	c.pools[key] = slices.DeleteFunc(c.pools[key], func(one *connection) bool {
-		isDone := one.calls.Load() == 0 && one.isSpent()
+		isDone := one.calls.Load() == 0 && one.isMisrouted.Load()
 		if isDone {
 			_ = one.Close()
 		}
 		return isDone
 	})
 	for _, one := range c.pools[key] {
-		if !one.isSpent() && (!mayWait || one.calls.Load() < waitingCallsMax) {
+		if !one.isMisrouted.Load() && (!mayWait || one.calls.Load() < waitingCallsMax) {
 			one.calls.Add(1)
 			return one, nil
 		}
@@ -145,6 +105,16 @@ func (c *connections) checkout(address string, mayWait bool) (*connection, *Erro
 	made.calls.Add(1)
 	c.pools[key] = append(c.pools[key], made)
 	return made, nil
+}
+
+// retire replaces the connections to an address at which another cluster has refused a call. That may be another shard,
+// which would go on refusing the id that they name.
+func (c *connections) retire(address string) {
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	for _, one := range slices.Concat(c.pools[pool{address, false}], c.pools[pool{address, true}]) {
+		one.isMisrouted.Store(true)
+	}
 }
 
 func (c *connections) open(address string) (*connection, error) {
@@ -161,9 +131,6 @@ func (c *connections) open(address string) (*connection, error) {
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(messageBytesMax), grpc.MaxCallSendMsgSize(messageBytesMax)),
-	}
-	if !made.isGiven {
-		options = append(options, grpc.WithContextDialer(made.dialOnce))
 	}
 	var err error
 	made.ClientConn, err = grpc.NewClient("passthrough:///"+address, options...)

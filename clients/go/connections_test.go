@@ -13,6 +13,8 @@ import (
 	"github.com/redan-kv/redan/clients/go/clusterv1"
 )
 
+var wrongCluster = refusal(codes.FailedPrecondition, "WRONG_CLUSTER", "not_applied")
+
 // calls are the ways in which a request is sent.
 var calls = map[string]func(context.Context, *redan.Client){
 	"short call":       func(ctx context.Context, c *redan.Client) { _, _ = c.Increment(ctx, "n", 1) },
@@ -38,9 +40,9 @@ func (n *node) of(clusterID string, leader *node) *node {
 }
 
 // foreign serves a node of another cluster.
-func foreign(t *testing.T, address string) *node {
+func foreign(t *testing.T) *node {
 	t.Helper()
-	other := serveAt(t, address)
+	other := serve(t)
 	return other.of("theirs", other)
 }
 
@@ -48,7 +50,7 @@ func TestClientStaysAtTheGivenAddressIfTheLeadersLeadsElsewhere(t *testing.T) {
 	for name, call := range calls {
 		for why, failure := range map[string]error{"another cluster": nil, "another password": wrongToken} {
 			t.Run(name+", "+why, func(t *testing.T) {
-				other := foreign(t, "127.0.0.1:0")
+				other := foreign(t)
 				other.statusFailure = failure
 				one := serve(t).of("ours", other)
 				call(t.Context(), clientOf(t, []string{one.address}))
@@ -60,7 +62,7 @@ func TestClientStaysAtTheGivenAddressIfTheLeadersLeadsElsewhere(t *testing.T) {
 
 func TestClientDoesNotFailOverToAMembersAddressThatLeadsElsewhere(t *testing.T) {
 	for _, failure := range []error{nil, wrongToken} {
-		one, other := serve(t), foreign(t, "127.0.0.1:0")
+		one, other := serve(t), foreign(t)
 		one.status = func() *clusterv1.StatusResponse {
 			status := leading(one, one)
 			status.Members = append(status.Members, &clusterv1.Member{GrpcAddress: other.address})
@@ -81,7 +83,7 @@ func TestClientDoesNotFailOverToAMembersAddressThatLeadsElsewhere(t *testing.T) 
 
 func TestWatchGoesOnlyToAShardOfItsOwnCluster(t *testing.T) {
 	for _, isGiven := range []bool{false, true} {
-		one, owner, other := serve(t), serve(t), foreign(t, "127.0.0.1:0")
+		one, owner, other := serve(t), serve(t), foreign(t)
 		owner.of("shard 1", owner)
 		given, named := []string{one.address}, other.address+","+owner.address
 		if isGiven {
@@ -107,33 +109,24 @@ func TestDiscoveredLeaderIsAskedForItsClusterOnceOnEachConnection(t *testing.T) 
 	same(t, leader.received.Load(), int32(2*streamsMax))
 }
 
-func TestClusterIsCheckedAgainAfterTheConnectionBroke(t *testing.T) {
+func TestClusterIsCheckedAgainAfterACallWasRefused(t *testing.T) {
 	leader := serve(t)
 	one := serve(t).of("ours", leader)
 	client := clientOf(t, []string{one.address})
-	calls["short call"](t.Context(), client)
-	leader.stop()
-	other := foreign(t, leader.address)
-	_, err := client.Increment(t.Context(), "n", 1)
-	check(t, err)
-	same(t, []int32{one.received.Load(), other.received.Load()}, []int32{1, 0})
+	calls["blocking command"](t.Context(), client)
+	one.statusFailure, leader.failures = noLeader, []error{wrongCluster}
+	calls["blocking command"](t.Context(), client)
+	// Once for each of the two connections for waiting calls, and once to find the leader.
+	same(t, []int32{leader.received.Load(), leader.statusCalls.Load()}, []int32{3, 3})
 }
 
 func TestNewClusterIDAtAGivenAddressIsAdopted(t *testing.T) {
-	one, restored := serve(t), foreign(t, "127.0.0.1:0")
+	one, restored := serve(t), foreign(t)
 	client := clientOf(t, []string{one.address})
 	calls["short call"](t.Context(), client)
 	one.of("theirs", restored).failures = []error{noLeader}
 	calls["short call"](t.Context(), client)
 	same(t, restored.received.Load(), int32(1))
-}
-
-func TestResponseOfAnotherClusterOnACheckedConnectionIsRejected(t *testing.T) {
-	proxy := serve(t)
-	proxy.clusterID = "theirs"
-	one := serve(t).of("ours", proxy)
-	_, err := clientOf(t, []string{one.address}).Increment(t.Context(), "n", 1)
-	same(t, []any{errors.Is(err, redan.ErrOutcomeUnknown), one.calls, proxy.calls}, []any{true, 0, 1})
 }
 
 func TestEachCallToADiscoveredAddressNamesItsCluster(t *testing.T) {
@@ -149,7 +142,7 @@ func TestEachCallToADiscoveredAddressNamesItsCluster(t *testing.T) {
 
 func TestCallThatAnotherClusterRefusesGoesToAGivenAddress(t *testing.T) {
 	proxy := serve(t)
-	proxy.failures = []error{refusal(codes.FailedPrecondition, "WRONG_CLUSTER", "not_applied")}
+	proxy.failures = []error{wrongCluster}
 	one := serve(t).of("ours", proxy)
 	_, err := clientOf(t, []string{one.address}).Increment(t.Context(), "n", 1)
 	check(t, err)

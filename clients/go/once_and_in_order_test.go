@@ -62,46 +62,13 @@ func TestOnlyRetriesAfterAnUnknownOutcomeHaveAnAge(t *testing.T) {
 	same(t, one.aged, []bool{false, false, true, true})
 }
 
-func TestBelowLevel8OnlyWritesThatWereNotAppliedAndReadsAreRetried(t *testing.T) {
-	one := serve(t)
-	one.level.Store(7)
-	client := clientOf(t, []string{one.address})
-	one.failures = []error{noLeader, lost}
-	_, err := client.Increment(t.Context(), "n", 1)
-	same(t, []any{errors.Is(err, redan.ErrOutcomeUnknown), one.calls}, []any{true, 2})
-
-	one.values = [][]*kvv1.Value{{notRun, notRun}, {notRun, mayHaveRun}}
-	same(t, outcomes(t, client.Pipeline().Set("a", nil).Set("b", nil)),
-		[]string{"not applied NO_LEADER", "outcome unknown LEADERSHIP_LOST"})
-
-	one.failures = []error{lost, nil, connection}
-	_, _, err = client.Get(t.Context(), "k")
-	check(t, err)
-	same(t, outcomes(t, client.Pipeline().Get("k")), []string{"ok"})
-}
-
-func TestWriteIsRetriedOnceTheLevelHasRisen(t *testing.T) {
-	one := serve(t)
-	one.level.Store(7)
-	client := clientOf(t, []string{one.address})
-	calls["short call"](t.Context(), client)
-	one.level.Store(8)
-	one.failures = []error{lost}
-	_, err := client.Increment(t.Context(), "n", 1)
-	check(t, err)
-	same(t, one.aged, []bool{false, false, true})
-}
-
-func TestUserWithoutStatusLearnsTheLevelFromAResponse(t *testing.T) {
+func TestUserWithoutStatusRetriesAWriteOfUnknownOutcome(t *testing.T) {
 	one := serve(t)
 	one.statusFailure = refusal(codes.PermissionDenied, "PERMISSION_DENIED", "rejected")
-	one.failures = []error{lost, nil, lost}
-	client := clientOf(t, []string{one.address})
-	for _, isKnown := range []bool{false, true, true} {
-		_, err := client.Increment(t.Context(), "n", 1)
-		same(t, errors.Is(err, redan.ErrOutcomeUnknown), !isKnown)
-	}
-	same(t, one.aged, []bool{false, false, false, true})
+	one.failures = []error{lost}
+	_, err := clientOf(t, []string{one.address}).Increment(t.Context(), "n", 1)
+	check(t, err)
+	same(t, one.aged, []bool{false, true})
 }
 
 func TestPipelineResendsTheWholeRestOnAnOrderedStream(t *testing.T) {

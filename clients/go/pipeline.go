@@ -167,7 +167,7 @@ type batches struct {
 	next int
 	// sentUpTo is the position of the first command that was never sent.
 	sentUpTo int
-	// isOvertaken means that a write after next has run, as in another shard or on a node of 0.6.0.
+	// isOvertaken means that a write after next has run, as in another shard.
 	isOvertaken bool
 	// unknown is the last unknown outcome of each write that had one, until its result is final.
 	unknown map[int]*Error
@@ -177,8 +177,8 @@ type batches struct {
 
 // mayResend reports whether the rest would run in order, and each of its writes once.
 func (b *batches) mayResend() bool {
-	for position, unknown := range b.unknown {
-		if b.queued[position].command.GetRequestId() == "" || !isCoveredByID(unknown) {
+	for position := range b.unknown {
+		if b.queued[position].command.GetRequestId() == "" {
 			return false
 		}
 	}
@@ -228,7 +228,7 @@ func (b *batches) answered(position int, value any) *Error {
 // send sends a part of the rest over one stream; it returns why that stopped early, nil if it did not.
 func (c *Client) send(ctx context.Context, address string, b *batches, attempts *attempts) *Error {
 	isRepeat := len(b.unknown) > 0
-	connection, failure := c.connectToWrite(ctx, address, true, isRepeat, attempts.probe(time.Now()))
+	connection, failure := c.connect(ctx, address, true, attempts.probe(time.Now()))
 	if failure != nil {
 		return failure // nothing was sent
 	}
@@ -265,12 +265,8 @@ func (c *Client) send(ctx context.Context, address string, b *batches, attempts 
 		if err == nil && len(response.GetValues()) != len(commands) {
 			err = io.ErrUnexpectedEOF
 		}
-		failure := connection.check(response.GetHeader())
 		if err != nil {
-			failure = errorOfCall(err)
-		}
-		if failure != nil {
-			return b.broke(failure, position, messages[at:])
+			return b.broke(errorOfCall(err), position, messages[at:])
 		}
 		c.routes.answered(response.GetHeader())
 		for _, value := range response.GetValues() {

@@ -9,17 +9,10 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
-// levelOfRequestAge is the first feature level at which a cluster refuses a retry whose id it may have forgotten.
-const levelOfRequestAge = 8
-
 // ageSince returns the request_age of a retry, given when the first attempt of unknown outcome began.
 func ageSince(sent time.Time) *durationpb.Duration {
 	return durationpb.New(time.Since(sent).Truncate(time.Millisecond) + time.Millisecond)
 }
-
-// isCoveredByID reports whether a request id keeps a retry from applying a write again. It does not if the write may
-// have been applied in another cluster.
-func isCoveredByID(unknown *Error) bool { return unknown.Reason != "WRONG_CLUSTER" }
 
 // mayPass reports whether the same request may succeed a little later.
 func mayPass(err *Error) bool {

@@ -31,9 +31,6 @@ type routes struct {
 	term    uint64
 	// clusterIDs are the id of the cluster, or those of its shards.
 	clusterIDs []string
-	// level is the highest feature level reported by levelOf, the cluster or shard that answered last.
-	level   uint32
-	levelOf string
 }
 
 func newRoutes(addresses []string) (*routes, error) {
@@ -163,25 +160,8 @@ func (r *routes) use(address string) string {
 	return address
 }
 
-// learnedLevel records the feature level in a response. A node that lags may report an earlier one.
-func (r *routes) learnedLevel(header *kvv1.ResponseHeader) {
-	r.mutex.Lock()
-	defer r.mutex.Unlock()
-	if header.GetClusterId() != r.levelOf || header.GetFeatureLevel() > r.level {
-		r.levelOf, r.level = header.GetClusterId(), header.GetFeatureLevel()
-	}
-}
-
-// heedsRequestAge reports whether the cluster is known to apply a retried write at most once.
-func (r *routes) heedsRequestAge() bool {
-	r.mutex.Lock()
-	defer r.mutex.Unlock()
-	return r.level >= levelOfRequestAge
-}
-
-// answered records a response's feature level and term; after a new term, the leader is looked up again.
+// answered records a response's term; after a new term, the leader is looked up again.
 func (r *routes) answered(header *kvv1.ResponseHeader) {
-	r.learnedLevel(header)
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 	if header.GetTerm() > r.term {

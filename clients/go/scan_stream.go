@@ -67,9 +67,6 @@ func (c *Client) scanAt(
 		if err != nil {
 			return errorOfCall(err)
 		}
-		if failure := connection.check(response.GetHeader()); failure != nil {
-			return failure
-		}
 		for _, found := range response.GetEntries() {
 			if !yield(Entry{string(found.GetKey()), found.Value, found.GetValueOmitted()}, nil) {
 				return nil

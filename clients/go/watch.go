@@ -226,9 +226,6 @@ func (w *Watch) next(wasOpen bool) *Error {
 	if err != nil {
 		return errorOfCall(err)
 	}
-	if failure := w.connection.check(response.GetHeader()); failure != nil {
-		return failure
-	}
 	if wasOpen && len(response.GetChanges()) == 0 && proto.Equal(response.GetNext(), w.request.GetStart()) {
 		if failure := w.check(limit); failure != nil {
 			return failure

@@ -4,7 +4,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>io.redan</groupId>
   <artifactId>redan-client</artifactId>
-  <version>1.0.0</version>
+  <version>0.8.0</version>
   <name>Redan client</name>
   <description>The client of the key-value service Redan</description>
   <licenses>

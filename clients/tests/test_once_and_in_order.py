@@ -1,6 +1,6 @@
 """Each client applies a write once, in order and in its own cluster, or says that the outcome is unknown.
 
-The nodes are real, of today and of the last release that enforces none of this. A proxy disturbs the calls.
+The nodes are real, of today and of the latest release. A proxy disturbs the calls.
 """
 
 from __future__ import annotations
@@ -26,9 +26,8 @@ from tests.harness.cluster_processes import KEEPS_CLIENTS, REDIS_ERRORS, Cluster
 from tests.harness.process import TIMEOUT_S
 from tests.harness.waiting import until
 from tests.released.programs import TODAY, Program, released_program
+from tests.released.releases import LATEST
 
-OLD: Final = "9250549"
-"""0.6.0."""
 COMMANDS: Final = 600
 """Every client divides so many into two messages."""
 IN_ORDER: Final = [str(number) for number in range(1, COMMANDS + 1)]
@@ -103,10 +102,9 @@ class World(NamedTuple):
     given: Proxy
     advertised: Proxy
     other: ClusterNode
-    is_old: bool
 
 
-@pytest.fixture(scope="module", params=["today", OLD])
+@pytest.fixture(scope="module", params=["today", LATEST])
 def program(request: pytest.FixtureRequest) -> Program:
     return TODAY if request.param == "today" else released_program(request.param)
 
@@ -119,7 +117,7 @@ def nodes(program: Program, tmp_path_factory: pytest.TempPathFactory) -> Iterato
         cluster_of(program, tmp_path_factory.mktemp("ours"), 1, "--advertise-grpc-addr", advertised.address) as ours,
         cluster_of(program, tmp_path_factory.mktemp("theirs"), 1) as theirs,
     ):
-        yield World(ours["n1"], given, advertised, theirs["n1"], program is not TODAY)
+        yield World(ours["n1"], given, advertised, theirs["n1"])
 
 
 @pytest.fixture
@@ -163,16 +161,11 @@ def refuse_commands(request: kv_pb2.PipelineRequest, _forward: Forward) -> bytes
     return kv_pb2.PipelineResponse(batch_id=request.batch_id, values=values).SerializeToString()
 
 
-def test_write_whose_response_is_lost_is_retried_with_its_age_but_not_on_old_server(
-    world: World, caller: Caller, key: str
-) -> None:
+def test_write_whose_response_is_lost_is_retried_with_its_age(world: World, caller: Caller, key: str) -> None:
     disturb((world.given, world.advertised), first(lose_response))
     results = caller.call(f"increment {key}")
     ages = sorted(write.request_age.ToNanoseconds() for write in (*world.given.writes, *world.advertised.writes))
-    if world.is_old:
-        assert (results, ages) == (["unknown:"], [0])
-    else:
-        assert (results, [age > 0 for age in ages]) == (["1"], [False, True])
+    assert (results, [age > 0 for age in ages]) == (["1"], [False, True])
     assert stored(world.node, key) == b"1"
 
 
@@ -181,11 +174,8 @@ def test_pipeline_whose_response_is_lost_is_applied_once(world: World, caller: C
     results = caller.call(pushes(key))
     writes = (*world.given.writes, *world.advertised.writes)
     assert all(write.ordered for write in writes)
-    if world.is_old:
-        assert (set(results), len(writes)) == ({"unknown:"}, 1)
-    else:
-        assert results == pushed(world.node, key) == IN_ORDER
-        assert any(write.HasField("request_age") for write in writes)
+    assert results == pushed(world.node, key) == IN_ORDER
+    assert any(write.HasField("request_age") for write in writes)
 
 
 def test_resent_read_does_not_report_a_later_write_of_its_pipeline(world: World, caller: Caller, key: str) -> None:
@@ -274,11 +264,8 @@ def test_pipelines_run_in_order_or_fail_when_the_leader_returns_between_their_me
         has_leader.set()
         for language, caller in callers.items():
             results = caller.results()
-            if program is TODAY or results == IN_ORDER:
-                items = until(lambda language=language: pushed(node, language), "the list", ignoring=REDIS_ERRORS)
-                assert results == items == IN_ORDER, language
-            else:
-                assert any(result.startswith("unknown:") for result in results), language
+            items = until(lambda language=language: pushed(node, language), "the list", ignoring=REDIS_ERRORS)
+            assert results == items == IN_ORDER, language
 
 
 @pytest.mark.parametrize("is_cut", [False, True], ids=["behind a proxy", "on a new connection"])
@@ -294,28 +281,4 @@ def test_write_stays_in_its_cluster_when_an_advertised_address_changes_hands(
         world.advertised.cut()
     world.advertised.target = world.other.grpc_endpoint
     results = caller.call(call.format(key))
-    if results == ["1"] or not world.is_old:
-        assert (results, stored(world.node, key), stored(world.other, key)) == (["1"], b"1", None)
-    else:
-        # The old server takes the write. A client can keep it from there only if it sees the connection end.
-        assert (results[0].startswith("unknown:"), stored(world.node, key)) == (True, None)
-        assert not (is_cut and stored(world.other, key))
-
-
-@pytest.mark.nightly
-def test_python_client_of_the_last_release_works_with_todays_server(tmp_path: Path) -> None:
-    package = released_program(OLD).code / "clients" / "python"
-    tests = ["tests/test_real_nodes.py", "tests/test_real_coordination.py"]
-    with ClusterProcesses(tmp_path, 3) as cluster:
-        addresses = ",".join(node.grpc_endpoint for node in cluster.nodes.values())
-        environment = {**os.environ, "PYTHONPATH": str(package), "REDAN_ADDRESSES": addresses}
-
-        def run(*arguments: str) -> str:
-            command = [sys.executable, *arguments]
-            ran = subprocess.run(command, cwd=package, env=environment, capture_output=True, text=True, check=False)
-            assert ran.returncode == 0, ran.stdout + ran.stderr
-            return ran.stdout
-
-        assert run("-c", "import redan_client; print(redan_client.__file__)").startswith(str(package))
-        said = run("-m", "pytest", "-p", "no:cacheprovider", *tests)
-    assert (" passed" in said, "skipped" in said) == (True, False), said
+    assert (results, stored(world.node, key), stored(world.other, key)) == (["1"], b"1", None)

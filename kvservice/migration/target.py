@@ -44,7 +44,7 @@ class Target(PinnedClient):
         while True:
             address = self._find(attempts)
             if getattr(request, "request_id", ""):
-                attempts.set_age(request, monotonic(), self._routes.level)
+                attempts.set_age(request, monotonic())
             try:
                 with self._connections.checkout(address) as checkout:
                     send = getattr(MigrationServiceStub(self._verified(checkout, attempts).channel), method)

@@ -11,7 +11,7 @@ import type { StatusResponse__Output } from './generated/redan/cluster/v1/Status
 import type { ResponseHeader__Output } from './generated/redan/kv/v1/ResponseHeader.js';
 import type { ListShardsResponse__Output } from './generated/redan/shard/v1/ListShardsResponse.js';
 import { Attempts, isNodeAtFault, type Limits } from './policy.js';
-import { type Connection, ofOtherCluster, Pool } from './pool.js';
+import { type Connection, Pool } from './pool.js';
 import { Routes } from './routes.js';
 import type { Transport } from './tls.js';
 import { duration } from './values.js';
@@ -86,16 +86,9 @@ export class Connections {
     return new Attempts(limits, Date.now(), onlyReads, waits, signal);
   }
 
-  /** The feature level of the cluster, as far as it is known. */
-  get level(): number {
-    return this.#routes.level;
-  }
-
-  /** Note a response; return an error if another cluster has sent it. */
-  answered(connection: Connection, header: ResponseHeader__Output | null): RedanError | undefined {
-    const misrouted = connection.check(header);
-    if (!misrouted) this.#routes.answered(header);
-    return misrouted;
+  /** Note a response. */
+  answered(header: ResponseHeader__Output | null): void {
+    this.#routes.answered(header);
   }
 
   /** Return the nodes to ask for the leader, in order. */
@@ -128,7 +121,7 @@ export class Connections {
     const attempts = this.attempts(runsOnce === 'read', how.waits, how);
     for (;;) {
       const address = await this.find(attempts);
-      const age = runsOnce === true ? attempts.beginWrite(performance.now(), this.level) : 0;
+      const age = runsOnce === true ? attempts.beginWrite(performance.now()) : 0;
       try {
         const connection = await this.connect(address, Boolean(how.mayBlock || how.waits), attempts);
         const response = await this.#once<Response>(
@@ -139,8 +132,7 @@ export class Connections {
           },
           signal,
         ).finally(() => connection.release());
-        const misrouted = this.answered(connection, response.header);
-        if (misrouted) throw misrouted;
+        this.answered(response.header);
         return response;
       } catch (failure) {
         await this.pause(attempts, address, failure, runsOnce !== false);
@@ -170,6 +162,7 @@ export class Connections {
     attempts.signal?.throwIfAborted();
     if (!(failure instanceof RedanError)) throw failure;
     if (isNodeAtFault(failure)) this.#routes.failed(address, Date.now());
+    if (failure.reason === 'WRONG_CLUSTER') this.#pool.retire(address);
     await wait(attempts.pauseAfter(failure, Date.now(), runsOnce), attempts.signal);
   }
 
@@ -235,7 +228,7 @@ export class Connections {
     connection.clusterId = said.clusterId;
     if (isGiven) this.#routes.adopt(said.clusterId);
     if (this.#routes.isOwn(said.clusterId)) return said;
-    throw new NotAppliedError(ofOtherCluster(address, said.clusterId), 'UNAVAILABLE');
+    throw new NotAppliedError(`${address} leads to another cluster, ${said.clusterId}`, 'UNAVAILABLE');
   }
 
   /**

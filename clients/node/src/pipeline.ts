@@ -1,6 +1,6 @@
 // Commands that are sent together. They run in the order in which they were added, and a batch is not atomic. After one
 // that the cluster refused or lost, the node runs no later one, and all from there on are sent again. If a later write
-// has run all the same, as it does before 0.7.0, nothing is sent again.
+// has run all the same, as it may in another shard, nothing is sent again.
 
 import { type ServiceError, status } from '@grpc/grpc-js';
 
@@ -8,7 +8,7 @@ import type { Bounds, Connections } from './connections.js';
 import { errorOfCall, NotAppliedError, OutcomeUnknownError, RedanError } from './errors.js';
 import type { PipelineResponse__Output } from './generated/redan/kv/v1/PipelineResponse.js';
 import type { ReadMode } from './generated/redan/kv/v1/ReadMode.js';
-import { afterUnknown, type Attempts, ENFORCING_LEVEL, isSafe, mayResendWrite, ofRead } from './policy.js';
+import { afterUnknown, type Attempts, isSafe, ofRead } from './policy.js';
 import type { Connection } from './pool.js';
 import { type Argument, duration, encoded, isDataCommand, newId, onlyReads, type Reply, replyOf, type Text } from './values.js';
 
@@ -120,16 +120,15 @@ export class Pipeline extends Commands {
     const batches = new Batches(queued, this.#scope);
     const { signal } = this.#bounds;
     let attempts = client.attempts(false, 0, this.#bounds);
-    while (batches.left > 0) {
+    while (batches.left > 0 && batches.mayResend()) {
       const before = batches.left;
       const address = await client.find(attempts);
-      if (!batches.mayResend(client.level)) break;
       try {
         await this.#send(address, batches, attempts);
         // The timeout limits the time without progress, because a pipeline may have any length.
         if (batches.left < before) attempts = client.attempts(false, 0, this.#bounds);
         if (batches.left > 0 && batches.error !== null) {
-          await client.pause(attempts, address, batches.error, batches.mayResend(ENFORCING_LEVEL));
+          await client.pause(attempts, address, batches.error, batches.mayResend());
         }
       } catch (failure) {
         signal?.throwIfAborted();
@@ -184,11 +183,11 @@ class Batches {
     return this.#isOvertaken ? 0 : this.#queued.length - this.#done;
   }
 
-  /** Return whether the rest may be sent to a cluster at a feature level. */
-  mayResend(level: number): boolean {
-    return [...this.#unknown].every(([position, { error }]) => {
+  /** Return whether the rest may be sent again. */
+  mayResend(): boolean {
+    return [...this.#unknown.keys()].every((position) => {
       const { words, runsOnce } = this.#at(position);
-      return position < this.#done || onlyReads(words) || (runsOnce && mayResendWrite(error, level));
+      return position < this.#done || onlyReads(words) || runsOnce;
     });
   }
 
@@ -232,8 +231,7 @@ class Batches {
         resolve();
       };
       stream.on('data', (response: PipelineResponse__Output) => {
-        const misrouted = client.answered(connection, response.header);
-        if (misrouted) end(misrouted);
+        client.answered(response.header);
         const positions = messages[answered];
         if (isOver || positions === undefined || response.values.length !== positions.length) {
           stream.cancel();

@@ -27,8 +27,6 @@ const LASTING = new Set([
   'REQUEST_ID_EXPIRED',
   'OUT_OF_ORDER',
 ]);
-/** The feature level from which every node checks a request's age and cluster id, and keeps a pipeline in order. */
-export const ENFORCING_LEVEL = 8;
 
 /** Errors that can only come from running the command. Each is stored under the request id, so the first attempt
  * got it too. Other errors can occur before the id is looked up, and say nothing about the first attempt. */
@@ -54,14 +52,6 @@ export function isSafe(error: RedanError, runsOnce: boolean): boolean {
   if (error instanceof NotAppliedError) return true;
   if (!(error instanceof OutcomeUnknownError) || !runsOnce) return false;
   return error.reason !== '' || LOST_CALL.has(error.code);
-}
-
-/**
- * Return whether a write with a request id may be sent again to a cluster at a feature level. Below ENFORCING_LEVEL, a
- * cluster that has forgotten the id would apply it again. One that another cluster has answered would be applied in both.
- */
-export function mayResendWrite(unknown: OutcomeUnknownError, level: number): boolean {
-  return level >= ENFORCING_LEVEL && unknown.reason !== 'WRONG_CLUSTER';
 }
 
 /**
@@ -111,14 +101,13 @@ export class Attempts {
 
   /**
    * Begin the attempt of a write with a request id, at a time of the monotonic clock. Return its age in ms, 0 if it needs
-   * none; throw the earlier unknown outcome if it may not be sent.
+   * none.
    */
-  beginWrite(now: number, level: number): number {
+  beginWrite(now: number): number {
     if (this.#unknown === undefined) {
       this.#sent = now;
       return 0;
     }
-    if (!mayResendWrite(this.#unknown, level)) throw this.#unknown;
     return Math.max(1, now - this.#sent);
   }
 

@@ -2,12 +2,11 @@
 // may wait have others, as many as they need, because a call queues behind all others once its connection has no free
 // stream.
 
-import { connectivityState, type Metadata } from '@grpc/grpc-js';
+import type { Metadata } from '@grpc/grpc-js';
 
-import { NotAppliedError, OutcomeUnknownError, type RedanError, RequestError } from './errors.js';
+import { NotAppliedError, RequestError } from './errors.js';
 import type { ClusterServiceClient } from './generated/redan/cluster/v1/ClusterService.js';
 import type { KVServiceClient } from './generated/redan/kv/v1/KVService.js';
-import type { ResponseHeader__Output } from './generated/redan/kv/v1/ResponseHeader.js';
 import type { ShardServiceClient } from './generated/redan/shard/v1/ShardService.js';
 import { ClusterService, KVService, ShardService } from './protos.js';
 import type { Transport } from './tls.js';
@@ -34,15 +33,7 @@ interface Stubs {
   shards: ShardServiceClient;
 }
 
-/** Return the text of the error for an address at which another cluster answers. */
-export function ofOtherCluster(address: string, clusterId: string): string {
-  return `${address} leads to another cluster, ${clusterId}`;
-}
-
-/**
- * One connection to a node. At an address that the caller did not give, it connects only once, because gRPC would
- * reconnect to whatever is at the address then, and before 0.7.0 nodes ignore a call's cluster id.
- */
+/** One connection to a node. At an address that the caller did not give, each call names its cluster. */
 export class Connection {
   readonly address: string;
   readonly isGiven: boolean;
@@ -60,7 +51,6 @@ export class Connection {
     const shared = { channelOverride: kv.getChannel() };
     const cluster = new ClusterService(address, credentials, shared);
     this.#stubs = { kv, cluster, shards: new ShardService(address, credentials, shared) };
-    if (!isGiven) this.#closeWhenBroken();
   }
 
   /** The stubs, for a call that is made at once. */
@@ -82,28 +72,11 @@ export class Connection {
     return metadata;
   }
 
-  /** Return an error if another cluster has answered. */
-  check(header: ResponseHeader__Output | null): RedanError | undefined {
-    if (this.isGiven || !header?.clusterId || header.clusterId === this.clusterId) return undefined;
-    this.close();
-    return new OutcomeUnknownError(ofOtherCluster(this.address, header.clusterId), 'UNAVAILABLE', 'WRONG_CLUSTER');
-  }
-
   /** Take no further calls. Those that were sent go on. */
   close(): void {
     if (this.isClosed) return;
     this.isClosed = true;
     this.#stubs.kv.close();
-  }
-
-  #closeWhenBroken(): void {
-    const channel = this.#stubs.kv.getChannel();
-    const state = channel.getConnectivityState(false);
-    channel.watchConnectivityState(state, Infinity, () => {
-      // gRPC is in the middle of the change, so the channel is closed right after it.
-      if (state === connectivityState.READY) queueMicrotask(() => this.close());
-      else if (!this.isClosed) this.#closeWhenBroken();
-    });
   }
 }
 
@@ -131,6 +104,14 @@ export class Pool {
     }
     found.calls += 1;
     return found;
+  }
+
+  /**
+   * Replace the connections to an address at which another cluster has refused a call. That may be another shard, which
+   * would go on refusing the id that they name.
+   */
+  retire(address: string): void {
+    for (const byAddress of [this.#short, this.#waiting]) for (const one of byAddress.get(address) ?? []) one.close();
   }
 
   close(): void {

@@ -29,9 +29,6 @@ export class Routes {
   /** The node to ask; empty if it has to be found out first. */
   target = '';
   #term = 0n;
-  /** The feature level of the cluster, or the shard, that answered last. */
-  level = 0;
-  #levelOf = '';
 
   constructor(addresses: string | readonly string[]) {
     const given = typeof addresses === 'string' ? addresses.split(',') : addresses;
@@ -74,7 +71,6 @@ export class Routes {
     this.#members = said.members.map((member) => member.grpcAddress).filter((at) => at !== '');
     const term = BigInt(said.term);
     if (term > this.#term) this.#term = term;
-    this.#noteLevel(said.header);
     this.target = address;
     if (said.node !== said.leader) {
       const leader = said.members.find((member) => member.leader && member.grpcAddress !== '')?.grpcAddress;
@@ -85,19 +81,10 @@ export class Routes {
 
   /** Note a response: in a new term there may be a new leader, which has to be found out. */
   answered(header: ResponseHeader__Output | null): void {
-    this.#noteLevel(header);
     const term = BigInt(header?.term ?? 0);
     if (term > this.#term) {
       this.#term = term;
       this.target = '';
-    }
-  }
-
-  #noteLevel(header: ResponseHeader__Output | null): void {
-    // A node that lags may tell an earlier level.
-    if (header !== null && (header.featureLevel > this.level || header.clusterId !== this.#levelOf)) {
-      this.level = header.featureLevel;
-      this.#levelOf = header.clusterId;
     }
   }
 }

@@ -34,8 +34,6 @@ export async function* streamed(
       stream = connection.stubs.kv.scanStream({ ...request, pageToken }, connection.metadata(connections.metadata));
       stream.on('error', () => undefined); // the iterator tells of it, unless it has ended
       for await (const response of stream as AsyncIterable<ScanStreamResponse__Output>) {
-        const misrouted = connection.check(response.header);
-        if (misrouted) throw misrouted;
         attempts = undefined;
         yield* response.entries;
         pageToken = response.nextPageToken;

@@ -158,8 +158,6 @@ export class Watch implements AsyncIterableIterator<Change>, AsyncDisposable {
         const connection = this.#connection as Connection;
         const { done, value } = await (this.#responses as AsyncIterator<WatchResponse__Output>).next();
         if (done) throw new OutcomeUnknownError('the stream of changes ended', 'UNAVAILABLE');
-        const misrouted = connection.check(value.header);
-        if (misrouted) throw misrouted;
         const next = { index: BigInt(value.next?.index ?? 0), place: value.next?.place ?? 0 };
         const isQuiet = value.changes.length === 0 && next.index === this.#start?.index;
         if (isQuiet && attempts === undefined) await this.#check(connection, this.#connections.attempts());

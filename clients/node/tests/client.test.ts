@@ -73,17 +73,6 @@ test('retry has an age only after an attempt that may have been applied, and end
   );
 });
 
-test('below feature level 8 everything is retried but a write that may have been applied', async () => {
-  const node = await serve();
-  node.status = () => leading([node], node, 'ours', 7);
-  node.answers = [noLeader, lost, lost, {}];
-  await using([node], {}, async (client) => {
-    await assert.rejects(client.increment('n'), OutcomeUnknownError);
-    assert.equal(await client.get('n'), null);
-  });
-  assert.equal(node.asked.length, 4);
-});
-
 test('each write gets its own request id', async () => {
   const node = await serve();
   node.answers = [SUM];

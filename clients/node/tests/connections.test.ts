@@ -6,7 +6,7 @@ import { setMaxListeners } from 'node:events';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { Client, CompactedError, OutcomeUnknownError } from '../src/index.js';
+import { Client, CompactedError } from '../src/index.js';
 import { leading, type Node, noLeader, refusal, serve, silence, STREAMS_MAX, wrongPassword } from './stand_in.js';
 
 const QUICK = { timeout: 90_000, attemptTimeout: 90_000, firstPause: 1, longestPause: 10 };
@@ -23,8 +23,8 @@ const CALLS: Record<string, [(client: Client) => Promise<unknown>, object]> = {
 };
 
 /** Serve a node of another cluster. */
-async function foreign(address?: string): Promise<Node> {
-  const other = await serve(address);
+async function foreign(): Promise<Node> {
+  const other = await serve();
   other.status = () => leading([other], other, 'theirs');
   other.answers = [SUM];
   return other;
@@ -90,19 +90,16 @@ test('discovered leader is asked for its cluster once on each connection', async
   assert.deepEqual([node.statusCalls, leader.statusCalls], [1, 2]);
 });
 
-test('cluster is checked again after the connection broke', async () => {
+test('cluster is checked again after a call was refused', async () => {
   const leader = await serve();
-  leader.answers = [SUM];
-  const node = await followerOf(leader, SUM);
+  leader.answers = [{}, refusal(status.FAILED_PRECONDITION, 'WRONG_CLUSTER', 'not_applied'), {}];
+  const node = await followerOf(leader);
   await using client = new Client(node.address, QUICK);
-  await client.increment('n');
-  leader.stop();
-  const other = await foreign(leader.address);
-  // A call that finds the connection broken would hide the reconnection that this test is about.
-  await using witness = new Client(other.address, QUICK);
-  await witness.status();
-  await client.increment('n');
-  assert.deepEqual([node.asked.length, other.asked.length], [1, 0]);
+  await client.execute('BLPOP', 'jobs', 0);
+  node.status = () => noLeader;
+  await client.execute('BLPOP', 'jobs', 0);
+  // Once for each of the two connections for waiting calls, and once to find the leader.
+  assert.deepEqual([leader.asked.length, leader.statusCalls], [3, 3]);
 });
 
 test('new cluster id at a given address is adopted', async () => {
@@ -113,15 +110,6 @@ test('new cluster id at a given address is adopted', async () => {
   node.status = () => leading([node, restored], restored, 'theirs');
   await client.increment('n');
   assert.equal(restored.asked.length, 1);
-});
-
-test('response of another cluster on a checked connection is rejected', async () => {
-  const proxy = await serve();
-  proxy.answers = [{ ...SUM, header: { clusterId: 'theirs' } }];
-  const node = await followerOf(proxy, SUM);
-  await using client = new Client(node.address, QUICK);
-  await assert.rejects(client.increment('n'), OutcomeUnknownError);
-  assert.equal(node.asked.length, 0);
 });
 
 for (const [name, [ask, answer]] of Object.entries(CALLS)) {

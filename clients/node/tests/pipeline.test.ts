@@ -5,7 +5,7 @@ import { test } from 'node:test';
 
 import { Client, type ClientOptions, NotAppliedError, OutcomeUnknownError, RequestError } from '../src/index.js';
 import { COMMANDS_PER_MESSAGE, MESSAGES_PER_STREAM } from '../src/pipeline.js';
-import { connectionLost, leading, type Node, serve } from './stand_in.js';
+import { connectionLost, type Node, serve } from './stand_in.js';
 
 const QUICK = { timeout: 90_000, attemptTimeout: 30_000, firstPause: 1, longestPause: 10 };
 const OK = { status: 'OK' };
@@ -103,17 +103,6 @@ test('pipeline resends a later read that has run', async () => {
   });
 });
 
-test('below feature level 8 a lost pipeline is resent only if it only reads', async () => {
-  const node = await serve();
-  node.status = () => leading([node], node, 'ours', 7);
-  node.answers = [connectionLost, connectionLost, allOk];
-  await using(node, {}, async (client) => {
-    await assert.rejects(client.pipeline().increment('a').execute(), OutcomeUnknownError);
-    assert.deepEqual(await client.pipeline().get('b').execute(), ['OK']);
-  });
-  assert.deepEqual(node.asked.flatMap(keys), ['a', 'b', 'b']);
-});
-
 test('pipeline resends unanswered commands in order', async () => {
   const node = await serve();
   node.answers = [allOk, connectionLost, allOk];
@@ -139,6 +128,16 @@ test('without request ids a broken stream fails each unanswered command', async 
   await using(node, { requestIds: false }, async (client) => {
     const results = await client.pipeline().increment('a').increment('b').execute({ throwErrors: false });
     assert.ok(results.every((result) => result instanceof OutcomeUnknownError));
+  });
+  assert.equal(node.asked.length, 1);
+});
+
+test('refused command is not resent with a later write without an id that may have run', async () => {
+  const node = await serve();
+  const values = [failed('NO_LEADER', 'OUTCOME_NOT_APPLIED'), failed('LEADERSHIP_LOST', 'OUTCOME_UNKNOWN')];
+  node.answers = [{ values }, allOk];
+  await using(node, { requestIds: false }, async (client) => {
+    await client.pipeline().increment('a').increment('b').execute({ throwErrors: false });
   });
   assert.equal(node.asked.length, 1);
 });

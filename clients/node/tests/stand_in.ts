@@ -47,7 +47,6 @@ export class Node {
   statusCalls = 0;
   /** The cluster ids that ListShards returns. */
   shardIds: string[] = [];
-  stop = (): void => undefined;
   status: () => object = () => leading([this], this);
 
   answer(request: any, metadata: Metadata): any {
@@ -60,17 +59,16 @@ export class Node {
 }
 
 /** Return what the first of some nodes says of a cluster that one of them leads. */
-export function leading(nodes: Node[], leader: Node, clusterId = 'ours', featureLevel = 8): object {
+export function leading(nodes: Node[], leader: Node, clusterId = 'ours'): object {
   const members = nodes.map((node) => ({ name: node.address, grpcAddress: node.address, leader: node === leader }));
-  const header = { clusterId, featureLevel };
-  return { header, clusterId, node: nodes[0]?.address, leader: leader.address, term: '1', members };
+  return { clusterId, node: nodes[0]?.address, leader: leader.address, term: '1', members };
 }
 
 /** On one connection. A real node allows 1,000; fewer make the tests cheaper. */
 export const STREAMS_MAX = 501;
 
-/** Serve a stand-in, by default on a port that the kernel chooses, until the tests of the file are over. */
-export async function serve(address = '127.0.0.1:0'): Promise<Node> {
+/** Serve a stand-in on a port that the kernel chooses, until the tests of the file are over. */
+export async function serve(): Promise<Node> {
   const node = new Node();
   const server = new Server({ 'grpc.max_concurrent_streams': STREAMS_MAX });
   const unary = (call: any, callback: any): void => {
@@ -129,13 +127,12 @@ export async function serve(address = '127.0.0.1:0'): Promise<Node> {
     },
   } as never);
   await new Promise<void>((resolve, reject) => {
-    server.bindAsync(address, ServerCredentials.createInsecure(), (error, port) => {
+    server.bindAsync('127.0.0.1:0', ServerCredentials.createInsecure(), (error, port) => {
       node.address = `127.0.0.1:${port}`;
       if (error) reject(error);
       else resolve();
     });
   });
-  node.stop = () => server.forceShutdown();
-  after(node.stop);
+  after(() => server.forceShutdown());
   return node;
 }

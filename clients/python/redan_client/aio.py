@@ -24,11 +24,11 @@ import grpc.aio
 from redan_client.calls import Argument, Call, ReadMode, Seconds, Text, encoded, expiry, to_seconds
 from redan_client.channels import credentials_of, open_channel
 from redan_client.collections_aio import AsyncCollections
-from redan_client.connections import Checkout, Connection, Connections, of_other_cluster
+from redan_client.connections import Checkout, Connection, Connections
 from redan_client.coordination_requests import LeaseInfo, LockInfo
 from redan_client.errors import NotAppliedError, RedanError, RequestError, error_of_failure
 from redan_client.leases_aio import AsyncLease, AsyncLock
-from redan_client.policy import ENFORCING_LEVEL, Attempts, Settings, is_node_at_fault
+from redan_client.policy import Attempts, Settings, is_node_at_fault
 from redan_client.range_requests import PAGE_KEYS_MAX, Position, RangeEntry, Swap, keys_between
 from redan_client.requests import Entry, ExpireCondition, Requests, SetCondition, Versioned
 from redan_client.routes import Routes
@@ -355,13 +355,12 @@ class AsyncClient(AsyncCollections):
         while True:
             address = await self._find(attempts)
             if not call.only_reads and getattr(call.request, "request_id", None):
-                attempts.set_age(call.request, monotonic(), self._routes.level)
+                attempts.set_age(call.request, monotonic())
             try:
                 with self._connections.checkout(address, may_wait=call.may_block or call.waits > 0) as checkout:
                     send = getattr((await self._verified(checkout, attempts)).kv, call.method)
                     seconds = attempts.seconds(monotonic())
                     response = await send(call.request, timeout=seconds, metadata=checkout.metadata)
-                    checkout.check(response.header)
             except (grpc.RpcError, RedanError) as failure:
                 await self._pause(attempts, address, error_of_failure(failure), runs_once=call.runs_once)
             else:
@@ -411,7 +410,6 @@ class AsyncClient(AsyncCollections):
             cluster_id = checkout.connection.cluster_id
             if not self._routes.is_own(cluster_id):
                 cluster_id = (await self._ask_status(checkout, attempts.probe_seconds(monotonic()))).cluster_id
-            checkout.cluster_id = cluster_id
             checkout.metadata += (("redan-cluster-id", cluster_id or ""),)
         return checkout.connection
 
@@ -428,11 +426,10 @@ class AsyncClient(AsyncCollections):
             if address in self._routes.given:
                 raise error from None
             raise NotAppliedError(f"{address} did not name its cluster: {error}", code="UNAVAILABLE") from None
-        # gRPC reconnects unnoticed, to whatever is at the address then. Where nodes may ignore the id, each call asks.
-        connection.cluster_id = status.cluster_id if status.header.feature_level >= ENFORCING_LEVEL else None
+        connection.cluster_id = status.cluster_id
         self._routes.identified(address, status.cluster_id)
         if address not in self._routes.given and not self._routes.is_own(status.cluster_id):
-            raise NotAppliedError(of_other_cluster(address, status.cluster_id), code="UNAVAILABLE")
+            raise NotAppliedError(f"{address} leads to another cluster, {status.cluster_id}", code="UNAVAILABLE")
         return status
 
     async def _learn_shards(self, address: str, attempts: Attempts) -> None:

@@ -2,7 +2,7 @@
 
 Order: commands are executed in the order in which they were added, and a batch is not atomic. After one that the
 cluster refused or lost, the node runs no later one, and all from there on are sent again. If a later write has run
-all the same, as it does before 0.7.0, nothing is sent again.
+all the same, as it may in another shard, nothing is sent again.
 
 Guarantees: each command that was answered has its result; what is sent again carries the same request id. One that once
 had an unknown outcome is never reported as "not applied", even if a retry is refused.
@@ -30,7 +30,7 @@ from redan_client.calls import (
     unix_ms,
 )
 from redan_client.errors import NotAppliedError, OutcomeUnknownError, RedanError
-from redan_client.policy import ENFORCING_LEVEL, after_unknown, may_pass, may_resend_write, of_read
+from redan_client.policy import after_unknown, may_pass, of_read
 from redan_client.requests import NEVER, ExpireCondition, Requests, SetCondition, only_reads, python_value
 from redan_client.stubs import kv_pb2
 
@@ -198,15 +198,9 @@ class Batches:
 
     @property
     def is_repeatable(self) -> bool:
-        """Whether the rest may be sent again, if the cluster's feature level allows it."""
-        return self.may_resend(ENFORCING_LEVEL)
-
-    def may_resend(self, level: int) -> bool:
-        """Return whether the rest may be sent to a cluster at a feature level."""
+        """Whether the rest may be sent again."""
         return all(
-            self._queued[at].only_reads or (self._queued[at].runs_once and may_resend_write(unknown, level))
-            for at, unknown in self._unknown.items()
-            if at >= self._done
+            self._queued[at].only_reads or self._queued[at].runs_once for at in self._unknown if at >= self._done
         )
 
     def begin(self, now: float) -> Iterator[kv_pb2.PipelineRequest]:

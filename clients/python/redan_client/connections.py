@@ -14,8 +14,7 @@ from dataclasses import dataclass
 from threading import Lock
 from typing import Any, Final, Self
 
-from redan_client.errors import OutcomeUnknownError
-from redan_client.stubs import kv_pb2, kv_pb2_grpc
+from redan_client.stubs import kv_pb2_grpc
 
 WAITING_CALLS_MAX: Final = 500
 """On one connection. A node allows 1,000 streams, and each of these calls may need a second one for Status."""
@@ -38,10 +37,8 @@ class Checkout:
 
     address: str
     connection: Connection
-    cluster_id: str | None = None
-    """The cluster that has to answer; None at a given address, where any may."""
     metadata: tuple[tuple[str, str], ...] = ()
-    """What the call carries: the credentials, and the id of that cluster."""
+    """What the call carries: the credentials and, at an address that the caller did not give, the cluster id."""
 
     def __enter__(self) -> Self:
         return self
@@ -52,12 +49,6 @@ class Checkout:
     def release(self) -> None:
         """Make room for another call; harmless if repeated."""
         self.connection.checkouts.discard(self)
-
-    def check(self, header: kv_pb2.ResponseHeader) -> None:
-        """Raise OutcomeUnknownError if another cluster has answered: before 0.7.0, nodes ignore a call's cluster id."""
-        if self.cluster_id and header.cluster_id not in ("", self.cluster_id):
-            text = of_other_cluster(self.address, header.cluster_id)
-            raise OutcomeUnknownError(text, code="UNAVAILABLE", reason="WRONG_CLUSTER")
 
 
 class Connections:
@@ -93,8 +84,3 @@ class Connections:
         with self._lock:
             pools, self._pools = self._pools, {}
         return [connection.channel for pool in pools.values() for connection in pool]
-
-
-def of_other_cluster(address: str, cluster_id: str) -> str:
-    """Return the text of the error for an address at which another cluster answers."""
-    return f"{address} leads to another cluster, {cluster_id}"

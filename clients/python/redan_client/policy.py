@@ -1,7 +1,7 @@
 """What is retried, when and for how long: decisions only, so that both clients make the same ones.
 
 Guarantees: a call is repeated only if it was not applied, or if it is idempotent: a read, or a write
-with a request id, if the cluster checks the age of retries. A call ends within its time limit, with the
+with a request id, whose retries give their age. A call ends within its time limit, with the
 last error that it met; once an attempt had an unknown outcome, no later refusal makes it "not applied". The pause
 before an attempt is random, up to a bound that doubles and has a limit.
 Leaves to the caller: clock, chance, sleeping.
@@ -17,8 +17,6 @@ from typing import Any, Final
 from redan_client.calls import Seconds, duration, to_seconds
 from redan_client.errors import NotAppliedError, OutcomeUnknownError, RedanError
 
-ENFORCING_LEVEL: Final = 8
-"""The feature level from which every node checks a request's age and cluster id, and keeps a pipeline in order."""
 LASTING: Final = frozenset(
     ("OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES", "REQUEST_ID_EXPIRED", "OUT_OF_ORDER")
 )
@@ -87,15 +85,6 @@ def is_safe(error: RedanError, *, runs_once: bool) -> bool:
     return may_pass(error) and (runs_once or isinstance(error, NotAppliedError))
 
 
-def may_resend_write(unknown: OutcomeUnknownError, level: int) -> bool:
-    """Return whether a write with a request id may be sent again to a cluster at a feature level.
-
-    Below ENFORCING_LEVEL, a cluster that has forgotten the id would apply it again. One that another cluster has
-    answered would be applied in both.
-    """
-    return level >= ENFORCING_LEVEL and unknown.reason != "WRONG_CLUSTER"
-
-
 def after_unknown(unknown: OutcomeUnknownError | None, error: RedanError) -> RedanError:
     """Return the error to report for a request that failed, after an attempt of unknown outcome, None if there was
     none.
@@ -145,14 +134,12 @@ class Attempts:
         self._sent = now
         """When the first attempt of unknown outcome was sent; without one, the latest attempt."""
 
-    def set_age(self, request: Any, now: float, level: int) -> None:
-        """Prepare the attempt of a write with a request id. Raise the earlier unknown outcome if it may not be sent."""
+    def set_age(self, request: Any, now: float) -> None:
+        """Prepare the attempt of a write with a request id."""
         if self._unknown is None:
             self._sent = now
-        elif may_resend_write(self._unknown, level):
-            request.request_age.CopyFrom(duration(max(now - self._sent, 0.001)))
         else:
-            raise self._unknown
+            request.request_age.CopyFrom(duration(max(now - self._sent, 0.001)))
 
     def seconds(self, now: float) -> float:
         """Return how long the attempt that begins now may take."""

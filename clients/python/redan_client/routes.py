@@ -3,7 +3,6 @@
 Guarantees: a node that failed is asked again only when no other is left, or after ``AVOID_SECONDS``. The addresses that
 the caller gave are never forgotten, because those that the cluster advertises may be unreachable from here. They
 also define the cluster: any other address is trusted only with a cluster id that was learned through them.
-Below ENFORCING_LEVEL, a node that answers is not left for the leader, because nodes may ignore a call's cluster id.
 Leaves to the caller: asking for Status, and the time.
 """
 
@@ -12,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from redan_client.policy import ENFORCING_LEVEL
 from redan_client.stubs import cluster_pb2, kv_pb2
 
 AVOID_SECONDS: Final = 2.0
@@ -50,9 +48,6 @@ class Routes:
         """Address → until when."""
         self._target = ""
         self._term = 0
-        self.level = 0
-        """The feature level of the cluster, or the shard, that answered last."""
-        self._level_of = ""
 
     def target(self) -> str:
         """Return the node to ask, "" if it has to be found out first."""
@@ -90,8 +85,7 @@ class Routes:
         for member in status.members:
             if member.leader and member.grpc_address and self._avoided.get(member.grpc_address, 0.0) <= now:
                 self._target = member.grpc_address
-        self._note_level(status.header)
-        if status.node == status.leader or self.level < ENFORCING_LEVEL:
+        if status.node == status.leader:
             self._target = address
         return self._target
 
@@ -101,13 +95,5 @@ class Routes:
 
     def answered(self, header: kv_pb2.ResponseHeader) -> None:
         """Note a response: in a new term there may be a new leader, which has to be found out."""
-        if self.level < ENFORCING_LEVEL <= header.feature_level:
-            self._target = ""  # from now on, calls go to the leader
-        self._note_level(header)
         if header.term > self._term:
             self._term, self._target = header.term, ""
-
-    def _note_level(self, header: kv_pb2.ResponseHeader) -> None:
-        # A node that lags may tell an earlier level.
-        if header.feature_level > self.level or header.cluster_id not in ("", self._level_of):
-            self.level, self._level_of = header.feature_level, header.cluster_id

@@ -32,7 +32,6 @@ async def streamed(client: AsyncClient, request: kv_pb2.ScanStreamRequest) -> As
             stub = (await client._verified(checkout, attempts or client._attempts())).kv
             call = stub.ScanStream(request, metadata=checkout.metadata)
             async for response in call:
-                checkout.check(response.header)
                 attempts = None
                 for found in response.entries:
                     yield entry_of(found)

@@ -33,7 +33,6 @@ def streamed(client: Client, request: kv_pb2.ScanStreamRequest) -> Iterator[Entr
             stub = (client._verified(checkout, attempts or client._attempts())).kv
             call = stub.ScanStream(request, metadata=checkout.metadata)
             for response in call:
-                checkout.check(response.header)
                 attempts = None
                 for found in response.entries:
                     yield entry_of(found)

@@ -38,10 +38,8 @@ class Pipeline(Commands):
         """
         client, batches = self._client, self.take(self._read_mode)
         attempts = client._attempts()
-        while left := batches.left:
+        while (left := batches.left) and batches.is_repeatable:
             address = client._find(attempts)
-            if not batches.may_resend(client._routes.level):
-                break
             with client._connections.checkout(address, may_wait=True) as checkout:
                 self._send(checkout, batches, attempts)
             if batches.left < left:
@@ -65,7 +63,6 @@ class Pipeline(Commands):
         call = stub.Pipeline(batches.begin(now), timeout=attempts.seconds(now), metadata=checkout.metadata)
         try:
             for response in call:
-                checkout.check(response.header)
                 self._client._routes.answered(response.header)
                 batches.answered(response)
             batches.ended()

@@ -107,7 +107,6 @@ class AsyncWatch:
                 # Whoever cancels this wait ends the stream.
                 responses, self._responses = self._responses, None
                 if (response := await next_response(responses)) is not None:
-                    checkout.check(response.header)
                     if attempts is None and not response.changes and response.next == self._request.start:
                         await self._check(checkout, self._client._attempts())
                     self._responses = responses

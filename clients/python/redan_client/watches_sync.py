@@ -108,7 +108,6 @@ class Watch:
                 # Whoever cancels this wait ends the stream.
                 responses, self._responses = self._responses, None
                 if (response := next_response(responses)) is not None:
-                    checkout.check(response.header)
                     if attempts is None and not response.changes and response.next == self._request.start:
                         self._check(checkout, self._client._attempts())
                     self._responses = responses

@@ -101,15 +101,14 @@ class Node:
         return [request for _, request in self.asked]
 
 
-def leading(leader: str, cluster_id: str = "ours", level: int = 8, **addresses: str) -> cluster_pb2.StatusResponse:
+def leading(leader: str, cluster_id: str = "ours", **addresses: str) -> cluster_pb2.StatusResponse:
     """Return what the first of some nodes says of a cluster that one of them leads."""
     members = [
         cluster_pb2.Member(name=name, voter=True, grpc_address=address, leader=name == leader)
         for name, address in addresses.items()
     ]
-    header = kv_pb2.ResponseHeader(cluster_id=cluster_id, feature_level=level)
     return cluster_pb2.StatusResponse(
-        header=header, cluster_id=cluster_id, node=next(iter(addresses)), leader=leader, term=1, members=members
+        cluster_id=cluster_id, node=next(iter(addresses)), leader=leader, term=1, members=members
     )
 
 

@@ -13,7 +13,7 @@ import grpc
 import pytest
 from stand_in import STREAMS_MAX, Node, Refusal, leading, not_applied, stand_in
 
-from redan_client import AsyncClient, Client, CompactedError, NotAppliedError, OutcomeUnknownError, Settings
+from redan_client import Client, CompactedError, NotAppliedError, Settings
 from redan_client.stubs import kv_pb2
 
 QUICK = Settings(timeout=90.0, attempt_timeout=30.0, first_pause=0.001, longest_pause=0.01)
@@ -144,37 +144,17 @@ def test_call_names_its_cluster_at_a_discovered_address_and_leaves_a_node_that_r
     assert ["redan-cluster-id" in metadata for metadata in node.metadata] == [False]
 
 
-@pytest.mark.parametrize("kind", [Client, AsyncClient])
-async def test_below_level_8_client_leaves_given_address_only_if_it_fails_and_then_checks_before_each_call(
-    node: Node, kind: type[Any]
-) -> None:
-    async def done(result: Any) -> Any:
-        return await result if kind is AsyncClient else result
-
+def test_client_checks_the_cluster_again_after_a_call_was_refused(node: Node) -> None:
+    refused = Refusal(grpc.StatusCode.FAILED_PRECONDITION, "WRONG_CLUSTER", outcome="not_applied")
     with stand_in() as leader:
-        node.status, node.answers = lambda: leading("n2", level=7, n1=node.address, n2=leader.address), [SUM]
-        leader.status, leader.answers = lambda: leading("n2", level=7, n2=leader.address), [SUM]
-        client = kind(node.address, settings=QUICK)
-        await done(client.increment("n"))
-        assert (len(node.asked), len(leader.asked)) == (1, 0)
-        status, node.status, node.answers = node.status, loading, [not_applied()]
-        await done(client.increment("n"))
-        node.status, node.answers = status, [SUM]
-        leader.status = lambda: leading("n2", "theirs", level=7, n2=leader.address)
-        await done(client.increment("n"))
-        await done(client.close())
-    assert len(leader.asked) == 1
-
-
-def test_client_goes_to_the_leader_once_the_cluster_has_reached_level_8(node: Node) -> None:
-    with stand_in() as leader:
-        node.status = lambda: leading("n2", level=8 if node.asked else 7, n1=node.address, n2=leader.address)
-        header = kv_pb2.ResponseHeader(cluster_id="ours", feature_level=8)
-        node.answers = leader.answers = [kv_pb2.IncrementResponse(header=header)]
+        node.status = lambda: leading("n2", n1=node.address, n2=leader.address)
+        leader.answers = [kv_pb2.ExecuteResponse(), refused, kv_pb2.ExecuteResponse()]
         with Client(node.address, settings=QUICK) as client:
-            client.increment("n")
-            client.increment("n")
-    assert (len(node.asked), len(leader.asked)) == (1, 1)
+            client.execute("BLPOP", "jobs", 0)
+            node.status = loading
+            client.execute("BLPOP", "jobs", 0)
+    # Twice on the connection for waiting calls, and once to find the leader.
+    assert (len(leader.asked), leader.status_calls) == (3, 3)
 
 
 class Tracing(grpc.UnaryUnaryClientInterceptor, grpc.UnaryStreamClientInterceptor):
@@ -207,18 +187,6 @@ def test_client_adopts_new_cluster_id_that_a_given_address_reports(node: Node, o
         node.status = lambda: leading("n2", "theirs", n1=node.address, n2=other.address)
         assert client.increment("n") == 7
     assert len(other.asked) == 1
-
-
-def test_client_rejects_response_of_another_cluster_on_a_checked_connection(node: Node) -> None:
-    with stand_in() as proxy:
-        node.status, node.answers = lambda: leading("n2", n1=node.address, n2=proxy.address), [SUM]
-        proxy.answers = [kv_pb2.IncrementResponse(header=kv_pb2.ResponseHeader(cluster_id="theirs"), value=1)]
-        with Client(node.address, settings=QUICK) as client:
-            with pytest.raises(OutcomeUnknownError, match="leads to another cluster, theirs"):
-                client.increment("n")
-            proxy.status = lambda: leading("n2", "theirs", n2=proxy.address)
-            assert client.increment("n") == 7
-        assert len(proxy.asked) == 1
 
 
 @pytest.mark.parametrize("call", [name for name in CALLS if name != "short call"])

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import grpc
 import pytest
-from stand_in import Node, Refusal, leading, stand_in
+from stand_in import Node, Refusal, stand_in
 
 from redan_client import AsyncClient, Client, NotAppliedError, OutcomeUnknownError, RequestError, Settings
 from redan_client.batches import COMMANDS_PER_MESSAGE, MESSAGES_PER_STREAM
@@ -137,16 +137,6 @@ def test_pipeline_resends_a_later_read_that_has_run(node: Node) -> None:
         assert client.pipeline().set("a", "new").get("a").execute() == [True, b"new"]
 
 
-def test_below_level_8_a_lost_pipeline_is_resent_only_if_it_only_reads(node: Node) -> None:
-    node.status = lambda: leading("n1", level=7, n1=node.address)
-    node.answers = [Refusal(grpc.StatusCode.UNAVAILABLE), Refusal(grpc.StatusCode.UNAVAILABLE), all_ok]
-    with Client(node.address, settings=QUICK) as client:
-        with pytest.raises(OutcomeUnknownError):
-            client.pipeline().increment("a").execute()
-        assert client.pipeline().get("b").execute() == ["OK"]
-    assert [names(request) for request in node.requests()] == [[b"a"], [b"b"], [b"b"]]
-
-
 def test_broken_pipeline_without_idempotency_keys_reports_that_writes_may_have_been_applied(node: Node) -> None:
     node.answers = [all_ok, Refusal(grpc.StatusCode.UNAVAILABLE)]
     with Client(node.address, settings=QUICK, request_ids=False) as client:
@@ -156,6 +146,14 @@ def test_broken_pipeline_without_idempotency_keys_reports_that_writes_may_have_b
         results = pipeline.execute(raise_errors=False)
     assert isinstance(results[-1], OutcomeUnknownError)
     assert len(node.asked) == 2
+
+
+def test_refused_command_is_not_resent_with_a_later_write_without_an_id_that_may_have_run(node: Node) -> None:
+    refused, lost = failed("NO_LEADER", kv_pb2.OUTCOME_NOT_APPLIED), failed("LEADERSHIP_LOST", kv_pb2.OUTCOME_UNKNOWN)
+    node.answers = [values(refused, lost), all_ok]
+    with Client(node.address, settings=QUICK, request_ids=False) as client:
+        client.pipeline().increment("a").increment("b").execute(raise_errors=False)
+    assert len(node.asked) == 1
 
 
 NOT_THE_ANSWERS: dict[str, Answer] = {

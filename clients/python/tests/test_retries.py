@@ -69,25 +69,13 @@ def test_retry_has_the_age_of_the_first_attempt_that_may_have_been_applied(
     assert [request.request_age.ToMilliseconds() for request in node.requests()] == [0, 0, 1000, 2000, 3000]
 
 
-def test_below_level_8_client_retries_all_but_writes_that_may_have_been_applied(node: Node) -> None:
-    node.status = lambda: leading("n1", level=7, n1=node.address)
-    node.answers = [not_applied(), unknown(), unknown(), kv_pb2.ExecuteResponse(), unknown(), kv_pb2.UnlockResponse()]
-    with client_of(node) as client:
-        with pytest.raises(OutcomeUnknownError):
-            client.increment("n")
-        client.execute("GET", "n")
-        client._run(client._requests.unlock(b"job", 7))
-    assert [method for method, _ in node.asked] == [*["Increment"] * 2, *["Execute"] * 2, *["Unlock"] * 2]
-
-
-def test_user_who_may_not_ask_for_status_learns_the_level_from_a_response(node: Node) -> None:
+def test_user_who_may_not_ask_for_status_retries_a_write_of_unknown_outcome(node: Node) -> None:
     def refuse() -> Any:
         raise Refusal(grpc.StatusCode.PERMISSION_DENIED, "PERMISSION_DENIED", outcome="rejected")
 
-    header = kv_pb2.ResponseHeader(cluster_id="ours", feature_level=8)
-    node.status, node.answers = refuse, [kv_pb2.IncrementResponse(header=header), unknown(), SUM]
+    node.status, node.answers = refuse, [unknown(), SUM]
     with client_of(node) as client:
-        assert [client.increment("n"), client.increment("n")] == [0, 7]
+        assert client.increment("n") == 7
 
 
 def test_client_uses_different_idempotency_key_for_each_write(node: Node) -> None:

@@ -20,8 +20,8 @@ use tonic::{
 use crate::{
     calls::{Call, Method},
     connections::{Connection, Connections},
-    error::{CONNECTION_ENDED, Error, Failure},
-    policy::{Attempts, Repetition, Settings, age_since, is_covered_by_id, is_node_at_fault, of_read, random},
+    error::{Error, WRONG_CLUSTER},
+    policy::{Attempts, Repetition, Settings, age_since, is_node_at_fault, random},
     routes::Routes,
     stubs::{
         cluster::{StatusRequest, StatusResponse, cluster_service_client::ClusterServiceClient},
@@ -246,18 +246,15 @@ impl Client {
         loop {
             let address = self.find(&attempts).await;
             let attempt = async {
-                let is_repeat = has_id && attempts.had_unknown();
-                let connection = self.connection_to_write(&address, may_wait, is_repeat, self.probe(&attempts)).await?;
-                if is_repeat {
+                let connection = self.connection(&address, may_wait, self.probe(&attempts)).await?;
+                if has_id && attempts.had_unknown() {
                     request.set_request_age(age_since(sent));
                 } else {
                     sent = Instant::now();
                 }
                 let limit = attempts.limit();
                 let call = Q::send(connection.kv(), self.request(&connection, request.clone(), Some(limit)));
-                let response = within(&address, limit, call).await?;
-                connection.check(Q::header(&response))?;
-                Ok(response)
+                within(&address, limit, call).await
             };
             let error = match attempt.await {
                 Ok(response) => {
@@ -266,8 +263,7 @@ impl Client {
                 }
                 Err(error) => error,
             };
-            let runs_once = is_idempotent || (has_id && is_covered_by_id(&error));
-            self.pause(&mut attempts, &address, error, runs_once).await?;
+            self.pause(&mut attempts, &address, error, is_idempotent || has_id).await?;
         }
     }
 
@@ -290,6 +286,9 @@ impl Client {
     pub(crate) fn avoid_if_at_fault(&self, address: &str, error: &Error) {
         if is_node_at_fault(error) {
             self.routes().failed(address, Instant::now());
+        }
+        if error.reason() == WRONG_CLUSTER {
+            self.shared.connections.retire(address);
         }
     }
 
@@ -336,25 +335,6 @@ impl Client {
         Ok(connection)
     }
 
-    /// Like `connection`; `is_repeat` means that the call has a write that may have been applied. It then fails unless
-    /// the cluster heeds `request_age`: any other may have forgotten the id, and would apply the write again.
-    pub(crate) async fn connection_to_write(
-        &self,
-        address: &str,
-        may_wait: bool,
-        is_repeat: bool,
-        limit: Duration,
-    ) -> Result<Arc<Connection>, Error> {
-        if is_repeat && !self.routes().heeds_request_age() {
-            self.status_at(address, limit).await.map_err(of_read)?; // the level may have risen
-            if !self.routes().heeds_request_age() {
-                let text = "below feature level 8, the cluster could apply the write twice";
-                return Err(Error::new(Outcome::Rejected, Failure::new(Code::FailedPrecondition, text)));
-            }
-        }
-        self.connection(address, may_wait, limit).await
-    }
-
     async fn status_at(&self, address: &str, limit: Duration) -> Result<StatusResponse, Error> {
         let connection = self.shared.connections.checkout(address, false)?;
         self.ask_status(&connection, limit).await
@@ -365,7 +345,7 @@ impl Client {
         let address = &connection.address;
         let mut stub = ClusterServiceClient::new(connection.channel.clone());
         let status = match within(address, limit, stub.status(self.authorized(StatusRequest {}, Some(limit)))).await {
-            Err(error) if !connection.is_given && error.reason() != CONNECTION_ENDED => {
+            Err(error) if !connection.is_given => {
                 return Err(Error::unsent(format!("{address} did not name its cluster: {error}")));
             }
             answered => answered?,
@@ -373,10 +353,11 @@ impl Client {
         if connection.is_given {
             self.routes().adopt(&status.cluster_id);
         } else if !self.routes().is_own(&status.cluster_id) {
-            return Err(connection.reject_cluster(&status.cluster_id, Outcome::NotApplied));
+            self.shared.connections.retire(address);
+            let text = format!("{address} leads to another cluster, {}", status.cluster_id);
+            return Err(Error::with_reason(Outcome::NotApplied, Code::Unavailable, WRONG_CLUSTER, text));
         }
         *connection.cluster_id() = Some(status.cluster_id.clone());
-        status.header.as_ref().inspect(|header| self.routes().learned_level(header));
         Ok(status)
     }
 

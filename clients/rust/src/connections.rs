@@ -3,32 +3,17 @@
 //! Short calls share one connection to a node. Calls that may wait have others, as many as they need, because a call
 //! queues behind all others once its connection has no free stream.
 //!
-//! At an address that the caller did not give, each call names its cluster, and a node of another cluster refuses it. A
-//! node of 0.6.0 does not, so such a connection also connects only once: tonic would reconnect to whatever is at the
-//! address then.
+//! At an address that the caller did not give, each call names its cluster, and a node of another cluster refuses it.
 
 use std::{
     collections::HashMap,
-    fmt,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    task::{Context, Poll},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use futures_util::{FutureExt, future::BoxFuture};
-use http::Uri;
-use hyper_util::client::legacy::connect::HttpConnector;
-use tonic::{Code, transport::Channel};
-use tower_service::Service;
+use tonic::transport::Channel;
 
-use crate::{
-    error::{Error, WRONG_CLUSTER},
-    stubs::kv::{Outcome, ResponseHeader, kv_service_client::KvServiceClient},
-    transport::Transport,
-};
+use crate::{error::Error, stubs::kv::kv_service_client::KvServiceClient, transport::Transport};
 
 /// Above the largest value that a server can be set to take. The server enforces its own limit.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
@@ -47,8 +32,6 @@ pub(crate) struct Connection {
     pub channel: Channel,
     /// The id of the client's own cluster, once Status has returned it.
     cluster_id: Mutex<Option<String>>,
-    /// Whether a new connection has to take its place.
-    is_spent: Arc<AtomicBool>,
 }
 
 impl Connection {
@@ -61,22 +44,6 @@ impl Connection {
 
     pub fn cluster_id(&self) -> MutexGuard<'_, Option<String>> {
         self.cluster_id.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Fails if another cluster has answered, as when a proxy has changed its target.
-    pub fn check(&self, header: Option<&ResponseHeader>) -> Result<(), Error> {
-        let answered = header.map_or("", |header| &header.cluster_id);
-        if self.is_given || answered.is_empty() || self.cluster_id().as_deref() == Some(answered) {
-            return Ok(());
-        }
-        Err(self.reject_cluster(answered, Outcome::Unknown))
-    }
-
-    /// Ends the use of a connection on which another cluster has answered, and returns the error of that call.
-    pub fn reject_cluster(&self, answered: &str, outcome: Outcome) -> Error {
-        self.is_spent.store(true, Ordering::Relaxed);
-        let text = format!("{} leads to another cluster, {answered}", self.address);
-        Error::with_reason(outcome, Code::Unavailable, WRONG_CLUSTER, text)
     }
 }
 
@@ -99,7 +66,6 @@ impl Connections {
     pub fn checkout(&self, address: &str, may_wait: bool) -> Result<Arc<Connection>, Error> {
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         let pool = pools.entry((address.to_owned(), may_wait)).or_default();
-        pool.retain(|one| !one.is_spent.load(Ordering::Relaxed));
         // One of the references is that of the pool.
         if let Some(found) = pool.iter().find(|one| !may_wait || Arc::strong_count(one) <= WAITING_CALLS_MAX) {
             return Ok(found.clone());
@@ -109,74 +75,23 @@ impl Connections {
         Ok(made)
     }
 
+    /// Replaces the connections to an address at which another cluster has answered. That may be another shard, which
+    /// would go on refusing the id that they name.
+    pub fn retire(&self, address: &str) {
+        self.pools.lock().unwrap_or_else(PoisonError::into_inner).retain(|(at, _), _| at != address);
+    }
+
     fn open(&self, address: &str, may_wait: bool) -> Result<Connection, Error> {
         let endpoint = self.transport.endpoint(address);
         // A connection that is silently gone is noticed within 15 seconds, and a call before that by its own time limit.
-        let endpoint = endpoint
+        let channel = endpoint
             .map_err(|error| Error::unsent(format!("invalid address {address:?}: {error}")))?
             .http2_keep_alive_interval(Duration::from_secs(10))
             .keep_alive_timeout(Duration::from_secs(5))
-            .initial_connection_window_size(may_wait.then_some(WAITING_WINDOW_BYTES));
-        let (is_given, is_spent) = (self.given.iter().any(|given| given == address), Arc::<AtomicBool>::default());
-        let channel = if is_given {
-            endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy()
-        } else {
-            endpoint.connect_with_connector_lazy(ConnectOnce::new(is_spent.clone()))
-        };
-        Ok(Connection { address: address.to_owned(), is_given, channel, cluster_id: Mutex::default(), is_spent })
-    }
-}
-
-/// Why a call was not sent: its connection has broken, which tonic shows only by connecting again.
-#[derive(Debug)]
-pub(crate) struct ConnectionEnded;
-
-impl fmt::Display for ConnectionEnded {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("the connection has ended")
-    }
-}
-
-impl std::error::Error for ConnectionEnded {}
-
-type BoxedError = Box<dyn std::error::Error + Send + Sync>;
-
-/// Refuses to connect again once it has succeeded.
-struct ConnectOnce {
-    http: HttpConnector,
-    has_connected: Arc<AtomicBool>,
-    is_spent: Arc<AtomicBool>,
-}
-
-impl ConnectOnce {
-    fn new(is_spent: Arc<AtomicBool>) -> Self {
-        let mut http = HttpConnector::new();
-        http.enforce_http(false); // tonic adds TLS
-        http.set_nodelay(true);
-        http.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        Self { http, has_connected: Arc::default(), is_spent }
-    }
-}
-
-impl Service<Uri> for ConnectOnce {
-    type Response = <HttpConnector as Service<Uri>>::Response;
-    type Error = BoxedError;
-    type Future = BoxFuture<'static, Result<Self::Response, BoxedError>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxedError>> {
-        self.http.poll_ready(context).map_err(Into::into)
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        if self.has_connected.load(Ordering::Relaxed) {
-            self.is_spent.store(true, Ordering::Relaxed);
-            return async { Err(ConnectionEnded.into()) }.boxed();
-        }
-        let (connecting, has_connected) = (self.http.call(uri), self.has_connected.clone());
-        Box::pin(async move {
-            let made = connecting.await?;
-            has_connected.store(true, Ordering::Relaxed);
-            Ok(made)
-        })
+            .initial_connection_window_size(may_wait.then_some(WAITING_WINDOW_BYTES))
+            .connect_timeout(CONNECT_TIMEOUT)
+            .connect_lazy();
+        let is_given = self.given.iter().any(|given| given == address);
+        Ok(Connection { address: address.to_owned(), is_given, channel, cluster_id: Mutex::default() })
     }
 }

@@ -8,17 +8,13 @@ use prost::Message;
 use prost_types::Any;
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
 
-use crate::{
-    connections::ConnectionEnded,
-    stubs::kv::{CommandError, Outcome},
-};
+use crate::stubs::kv::{CommandError, Outcome};
 
 const DOMAIN: &str = "redan";
 /// How h2 and tonic describe a server that responds in another protocol.
 const NOT_GRPC: [&str; 2] = ["frame with invalid size", "HTTP/2 was not negotiated"];
 const WRONG_PORT: &str =
     "this is not the gRPC port of a node (7400 by default); it may be its Redis port or its admin port";
-pub(crate) const CONNECTION_ENDED: &str = "CONNECTION_ENDED";
 pub(crate) const OUT_OF_ORDER: &str = "OUT_OF_ORDER";
 pub(crate) const WRONG_CLUSTER: &str = "WRONG_CLUSTER";
 
@@ -141,10 +137,6 @@ impl Error {
             };
             (failure.reason, failure.metadata) = (info.reason, info.metadata);
             outcome
-        } else if is_caused_by::<ConnectionEnded>(status) {
-            // With a reason, the next attempt stays with the node, which may be well.
-            failure.reason = CONNECTION_ENDED.to_owned();
-            Outcome::NotApplied
         } else if is_caused_by::<ConnectError>(status) {
             // The call found no connection to leave by.
             Outcome::NotApplied

@@ -20,7 +20,7 @@ use crate::{
     client::Client,
     commands::{Command, Value},
     error::{Error, OUT_OF_ORDER},
-    policy::{Attempts, Repetition, after_unknown, age_since, is_covered_by_id, is_safe, of_read},
+    policy::{Attempts, Repetition, after_unknown, age_since, is_safe, of_read},
     stubs::kv::{self, Outcome, PipelineRequest, PipelineResponse, ReadMode},
 };
 
@@ -148,7 +148,7 @@ impl Client {
     /// Sends a part of the rest over one stream. Returns why that stopped early, if it did.
     async fn send(&self, address: &str, batches: &mut Batches, attempts: &Attempts) -> Option<Error> {
         let is_repeat = !batches.unknown.is_empty();
-        let connection = match self.connection_to_write(address, true, is_repeat, self.probe(attempts)).await {
+        let connection = match self.connection(address, true, self.probe(attempts)).await {
             Ok(connection) => connection,
             Err(unsent) => return Some(unsent),
         };
@@ -169,7 +169,6 @@ impl Client {
             let mut why = None;
             for positions in &messages {
                 let response = responses.message().await.map_err(of_call)?.unwrap_or_default();
-                connection.check(response.header.as_ref())?;
                 response.header.as_ref().inspect(|header| self.routes().answered(header));
                 why = why.or(batches.answered(positions.clone(), response)?);
                 answered += 1;
@@ -199,7 +198,7 @@ struct Batches {
     next: usize,
     /// The position of the first command that was never sent.
     sent_up_to: usize,
-    /// Whether a write after `next` has run, as in another shard or on a node of 0.6.0.
+    /// Whether a write after `next` has run, as in another shard.
     is_overtaken: bool,
     /// The last unknown outcome of each write that had one, until its result is final.
     unknown: HashMap<usize, Error>,
@@ -225,7 +224,7 @@ impl Batches {
     /// Returns whether the rest would run in order, and each of its writes once.
     fn may_resend(&self) -> bool {
         let has_id = |position: &usize| !self.queued[*position].command.request_id.is_empty();
-        !self.is_overtaken && self.unknown.iter().all(|(position, error)| has_id(position) && is_covered_by_id(error))
+        !self.is_overtaken && self.unknown.keys().all(has_id)
     }
 
     /// Returns the positions of the commands of each message of the next stream.

@@ -100,12 +100,6 @@ pub(crate) fn is_safe(error: &Error, runs_once: bool) -> bool {
     }
 }
 
-/// Returns whether a request id keeps a retry from applying a write again. It does not if the write may have been
-/// applied in another cluster.
-pub(crate) fn is_covered_by_id(unknown: &Error) -> bool {
-    unknown.reason() != WRONG_CLUSTER
-}
-
 /// Returns the `request_age` of a retry, given when the first attempt of unknown outcome began.
 pub(crate) fn age_since(sent: Instant) -> prost_types::Duration {
     duration(Duration::from_millis(sent.elapsed().as_millis() as u64 + 1))

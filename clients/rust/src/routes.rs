@@ -17,8 +17,6 @@ use crate::{
 /// About as long as a node needs to restart, and longer than an election.
 const AVOID: Duration = Duration::from_secs(2);
 const DEFAULT_PORT: &str = "7400";
-/// The first feature level at which a cluster refuses a retry whose id it may have forgotten.
-const LEVEL_OF_REQUEST_AGE: u32 = 8;
 
 /// The nodes as one client knows them.
 #[derive(Debug, Default)]
@@ -30,9 +28,6 @@ pub(crate) struct Routes {
     avoided: HashMap<String, Instant>,
     target: Option<String>,
     term: u64,
-    /// The highest feature level reported by `level_of`, the cluster or shard that answered last.
-    level: u32,
-    level_of: String,
 }
 
 impl Routes {
@@ -107,21 +102,8 @@ impl Routes {
         self.target.insert(address.to_owned()).clone()
     }
 
-    /// Records the feature level in a response. A node that lags may report an earlier one.
-    pub fn learned_level(&mut self, header: &ResponseHeader) {
-        if header.cluster_id != self.level_of || header.feature_level > self.level {
-            (self.level_of, self.level) = (header.cluster_id.clone(), header.feature_level);
-        }
-    }
-
-    /// Returns whether the cluster is known to apply a retried write at most once.
-    pub fn heeds_request_age(&self) -> bool {
-        self.level >= LEVEL_OF_REQUEST_AGE
-    }
-
     /// Notes a response: in a new term there may be a new leader, which has to be found out.
     pub fn answered(&mut self, header: &ResponseHeader) {
-        self.learned_level(header);
         if header.term > self.term {
             self.term = header.term;
             self.target = None;

@@ -142,7 +142,6 @@ impl Receiver {
         };
         let response = responses.message().await.map_err(of_call)?;
         let response = response.ok_or_else(|| Error::lost(Code::Unavailable, "the stream of keys ended early"))?;
-        connection.check(response.header.as_ref())?;
         self.responses = Some((connection, responses));
         Ok(response)
     }

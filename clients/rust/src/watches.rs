@@ -220,7 +220,6 @@ impl Receiver {
                 .ok_or_else(|| Error::lost(Code::Unavailable, "the stream of changes ended"))?,
             Err(_) => return Err(Error::lost(Code::DeadlineExceeded, format!("{} is silent", self.address))),
         };
-        connection.check(response.header.as_ref())?;
         if response.changes.is_empty() && response.next == self.request.start {
             self.check(&connection, self.client.settings.attempt_timeout).await?;
         }
@@ -242,7 +241,6 @@ impl Receiver {
         };
         match timeout(limit, first).await {
             Ok(Ok((responses, response))) => {
-                connection.check(response.header.as_ref())?;
                 self.responses = Some((connection, responses));
                 Ok(response)
             }

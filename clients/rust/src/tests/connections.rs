@@ -104,18 +104,16 @@ async fn discovered_leader_is_asked_for_its_cluster_once_on_each_connection() {
 }
 
 #[tokio::test]
-async fn cluster_is_checked_again_after_the_connection_broke() {
-    let leader = Node::serve();
+async fn cluster_is_checked_again_after_a_call_was_refused() {
+    let leader = alone(Node::serve(), "ours");
     let node = member(Node::serve(), "ours", &leader);
-    let client = client(&[&node]);
-    client.increment("n", 1).await.unwrap();
-    leader.stop().await;
-    let restarted = Node::serve_at(&leader.address);
-    client.increment("n", 1).await.unwrap();
-    restarted.stop().await;
-    let other = alone(Node::serve_at(&leader.address), "theirs");
-    client.increment("n", 1).await.unwrap();
-    assert_eq!((restarted.received(), node.received(), other.received()), (1, 1, 0));
+    leader.will_answer([Ok(7), Err(refusal(Code::FailedPrecondition, "WRONG_CLUSTER", "not_applied")), Ok(7)]);
+    let client = client(&[&node]).with_timeouts(BOUND, BOUND);
+    call(client.clone(), "blocking command").await;
+    *node.status_failure.lock().unwrap() = Some(not_applied("NO_LEADER"));
+    call(client, "blocking command").await;
+    // Once for each of the two connections for waiting calls, and once to find the leader.
+    assert_eq!((leader.received(), *leader.status_calls.lock().unwrap()), (3, 3));
 }
 
 #[tokio::test]
@@ -127,16 +125,6 @@ async fn new_cluster_id_at_a_given_address_is_adopted() {
     member(node, "new", &restored);
     client.increment("n", 1).await.unwrap();
     assert_eq!(restored.received(), 1);
-}
-
-#[tokio::test]
-async fn response_of_another_cluster_on_a_checked_connection_is_rejected() {
-    let proxy = Node::serve();
-    *proxy.answers_as.lock().unwrap() = "theirs";
-    let node = member(Node::serve(), "ours", &proxy);
-    let client = client(&[&node]).with_timeouts(BOUND, BOUND);
-    assert!(matches!(client.increment("n", 1).await, Err(Error::OutcomeUnknown(_))));
-    assert_eq!((node.received(), proxy.received()), (0, 1));
 }
 
 #[tokio::test]

@@ -144,15 +144,6 @@ async fn nothing_is_sent_after_a_command_without_an_id_that_may_still_run() {
 }
 
 #[tokio::test]
-async fn below_level_8_the_rest_is_resent_only_if_none_of_its_writes_may_have_run() {
-    let node = Node::serve();
-    *node.level.lock().unwrap() = 7;
-    first_answering(&node, vec![vec![may_have_run(), not_run()], vec![not_run(), may_have_run()]]);
-    let pipeline = client(&[&node]).pipeline().get("a").set("b", "");
-    assert_eq!(outcomes(pipeline).await, ["NotApplied NO_LEADER", "Unknown LEADERSHIP_LOST"]);
-}
-
-#[tokio::test]
 async fn pipeline_resends_unanswered_commands_with_the_same_request_ids() {
     for end in [Status::unavailable(""), Status::ok("the stream ends in order")] {
         let node = Node::serve();

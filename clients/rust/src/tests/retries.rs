@@ -40,26 +40,11 @@ async fn write_whose_id_was_forgotten_is_not_retried() {
 }
 
 #[tokio::test]
-async fn write_of_unknown_outcome_is_retried_only_once_the_level_is_8() {
-    let node = Node::serve();
-    *node.level.lock().unwrap() = 7;
-    let client = client(&[&node]);
-    node.will_answer([Err(not_applied("NO_LEADER")), Err(unknown()), Err(unknown()), Ok(7), Err(unknown()), Ok(7)]);
-    assert!(matches!(client.increment("n", 1).await, Err(Error::OutcomeUnknown(_))));
-    assert_eq!(client.get("k").await, Ok(Some("7".into())));
-    *node.level.lock().unwrap() = 8;
-    assert_eq!(client.increment("n", 1).await, Ok(7));
-    assert_eq!(*node.aged.lock().unwrap(), [false, false, false, true]);
-}
-
-#[tokio::test]
-async fn user_without_status_learns_the_level_from_a_response() {
+async fn user_without_status_retries_a_write_of_unknown_outcome() {
     let node = Node::serve();
     *node.status_failure.lock().unwrap() = Some(refusal(Code::PermissionDenied, "PERMISSION_DENIED", "rejected"));
-    node.will_answer([Err(unknown()), Ok(7), Err(unknown()), Ok(8)]);
-    let client = client(&[&node]);
-    assert!(matches!(client.increment("n", 1).await, Err(Error::OutcomeUnknown(_))));
-    assert_eq!((client.increment("n", 1).await, client.increment("n", 1).await), (Ok(7), Ok(8)));
+    node.will_answer([Err(unknown()), Ok(7)]);
+    assert_eq!(client(&[&node]).increment("n", 1).await, Ok(7));
 }
 
 #[tokio::test]

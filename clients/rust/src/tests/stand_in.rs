@@ -9,7 +9,6 @@ use std::{
 use futures_util::{StreamExt, stream};
 use prost::Message;
 use prost_types::Any;
-use tokio::{sync::Notify, task::JoinHandle};
 use tonic::{
     Code, Request, Response, Status,
     codegen::BoxStream,
@@ -56,8 +55,6 @@ pub struct Node {
     pub aged: Mutex<Vec<bool>>,
     /// The cluster ids that calls of `KVService` have named.
     pub named: Mutex<Vec<String>>,
-    /// The feature level in the header of answers.
-    pub level: Mutex<u32>,
     /// The header that proves who asks, of the last call.
     pub authorization: Mutex<String>,
     /// What unary calls are answered with, also as text where they return a string; the last stays.
@@ -78,30 +75,21 @@ pub struct Node {
     pub status_calls: Mutex<u32>,
     pub status_failure: Mutex<Option<Status>>,
     pub shard_ids: Mutex<Vec<&'static str>>,
-    /// The cluster id in the header of answers.
-    pub answers_as: Mutex<&'static str>,
     /// Counts the calls of `KVService`.
     pub received: Mutex<usize>,
     /// How many of the first of them are never answered.
     pub held: Mutex<usize>,
-    stopping: Notify,
-    serving: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Node {
     /// Serves a node at a port of 127.0.0.1 that the kernel chooses, until the test ends.
     pub fn serve() -> Arc<Self> {
-        Self::serve_at("127.0.0.1:0")
-    }
-
-    pub fn serve_at(address: &str) -> Arc<Self> {
-        let incoming = TcpIncoming::bind(address.parse().unwrap()).unwrap().with_nodelay(Some(true));
+        let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap().with_nodelay(Some(true));
         let address = incoming.local_addr().unwrap().to_string();
         let node = Arc::new(Self {
             asked: Mutex::default(),
             aged: Mutex::default(),
             named: Mutex::default(),
-            level: Mutex::new(8),
             authorization: Mutex::default(),
             answers: Mutex::new(VecDeque::from([Ok(7)])),
             hangs: Mutex::default(),
@@ -115,11 +103,8 @@ impl Node {
             status_calls: Mutex::default(),
             status_failure: Mutex::default(),
             shard_ids: Mutex::default(),
-            answers_as: Mutex::default(),
             received: Mutex::default(),
             held: Mutex::default(),
-            stopping: Notify::new(),
-            serving: Mutex::default(),
             address,
         });
         let services = Server::builder()
@@ -127,18 +112,8 @@ impl Node {
             .add_service(ShardServiceServer::from_arc(node.clone()))
             .add_service(KvServiceServer::from_arc(node.clone()))
             .add_service(ClusterServiceServer::from_arc(node.clone()));
-        let served = node.clone();
-        let serving =
-            async move { services.serve_with_incoming_shutdown(incoming, served.stopping.notified()).await.unwrap() };
-        *node.serving.lock().unwrap() = Some(tokio::spawn(serving));
+        tokio::spawn(async move { services.serve_with_incoming(incoming).await.unwrap() });
         node
-    }
-
-    /// Closes the port and all connections.
-    pub async fn stop(&self) {
-        self.stopping.notify_one();
-        let serving = self.serving.lock().unwrap().take();
-        serving.unwrap().await.unwrap();
     }
 
     pub fn received(&self) -> usize {
@@ -174,9 +149,7 @@ impl Node {
     }
 
     fn header(&self) -> Option<ResponseHeader> {
-        let cluster_id = (*self.answers_as.lock().unwrap()).to_owned();
-        let feature_level = *self.level.lock().unwrap();
-        Some(ResponseHeader { cluster_id, feature_level, term: *self.term.lock().unwrap(), ..Default::default() })
+        Some(ResponseHeader { term: *self.term.lock().unwrap(), ..Default::default() })
     }
 }
 

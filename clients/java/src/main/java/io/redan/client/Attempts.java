@@ -98,14 +98,6 @@ final class Attempts {
   }
 
   /**
-   * Returns whether a request id keeps a retry from applying a write again. It does not if the
-   * write may have been applied in another cluster.
-   */
-  static boolean isCoveredById(RedanException unknown) {
-    return !unknown.reason().equals("WRONG_CLUSTER");
-  }
-
-  /**
    * Returns how long to wait before the next attempt.
    *
    * @throws RedanException the error to report, if there is none

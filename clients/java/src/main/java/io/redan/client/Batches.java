@@ -50,7 +50,7 @@ final class Batches {
   /** The position of the first command that was never sent. */
   private int sentUpTo;
 
-  /** Whether a write after {@link #next} has run, as in another shard or on a node of 0.6.0. */
+  /** Whether a write after {@link #next} has run, as in another shard. */
   private boolean isOvertaken;
 
   /** The commands of each message of this attempt that has no answer, in order. */
@@ -82,7 +82,7 @@ final class Batches {
   }
 
   /** Returns whether the rest has a write that may have been applied. */
-  boolean isRepeat() {
+  private boolean isRepeat() {
     return !unknown.isEmpty();
   }
 
@@ -90,8 +90,7 @@ final class Batches {
   boolean mayResend() {
     return !isOvertaken
         && unknown.keySet().stream()
-            .noneMatch(at -> queued.get(at).command().getRequestId().isEmpty())
-        && unknown.values().stream().allMatch(Attempts::isCoveredById);
+            .noneMatch(at -> queued.get(at).command().getRequestId().isEmpty());
   }
 
   /** Returns the error of the command at which the stream stopped; null if there is none. */

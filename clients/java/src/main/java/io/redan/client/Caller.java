@@ -110,12 +110,20 @@ final class Caller implements AutoCloseable {
    * @throws RedanException the error to report, if there is no further attempt
    */
   void pause(Attempts attempts, String address, RedanException error) {
-    if (Attempts.isNodeAtFault(error)) {
-      routes.failed(address, System.nanoTime());
-    }
+    avoidIfAtFault(address, error);
     var over = new CompletableFuture<Void>();
     Later.run(attempts.pauseNanos(error, System.nanoTime(), true), () -> over.complete(null));
     Waiting.on(over);
+  }
+
+  /** Lets the next attempt go to another node if this one is the cause of an error. */
+  void avoidIfAtFault(String address, RedanException error) {
+    if (Attempts.isNodeAtFault(error)) {
+      routes.failed(address, System.nanoTime());
+    }
+    if (error.reason().equals("WRONG_CLUSTER")) {
+      connections.retire(address);
+    }
   }
 
   /** Retries after a pause, or reports the error. */
@@ -247,30 +255,6 @@ final class Caller implements AutoCloseable {
     return statusOf(connection, probeNanos()).thenApply(status -> connection.namingCluster());
   }
 
-  /**
-   * Like {@link #channelOf}; {@code isRepeat} means that the call has a write that may have been
-   * applied. It then fails unless the cluster heeds request_age: any other may have forgotten the
-   * id, and would apply the write again.
-   */
-  CompletableFuture<Channel> channelToWrite(Connection connection, boolean isRepeat) {
-    if (!isRepeat || routes.heedsRequestAge()) {
-      return channelOf(connection);
-    }
-    return statusOf(connection, probeNanos()) // the level may have risen
-        .handle(
-            (status, failure) -> {
-              if (failure != null) {
-                throw Attempts.ofRead(errorOf(failure));
-              }
-              if (!routes.heedsRequestAge()) {
-                var text = "below feature level 8, the cluster could apply the write twice";
-                throw new RequestException(
-                    text, Status.Code.FAILED_PRECONDITION, "", Map.of(), null);
-              }
-              return connection.namingCluster();
-            });
-  }
-
   /** Returns the status of a node of this cluster. Only a given address can reject the call. */
   CompletableFuture<StatusResponse> statusOf(Connection connection, long nanos) {
     var answer = new CompletableFuture<StatusResponse>();
@@ -289,10 +273,10 @@ final class Caller implements AutoCloseable {
             routes.adopt(status.getClusterId());
           } else if (!routes.isOwn(status.getClusterId())) {
             connection.isMisrouted = true;
-            throw unusable("WRONG_CLUSTER", connection.ofOtherCluster(status.getClusterId()));
+            var text = connection.address + " leads to another cluster, " + status.getClusterId();
+            throw unusable("WRONG_CLUSTER", text);
           }
           connection.clusterId = status.getClusterId();
-          routes.learnedLevel(status.getHeader());
           return status;
         });
   }
@@ -388,28 +372,14 @@ final class Caller implements AutoCloseable {
     }
 
     private void ask(String address) {
-      using(address, call.mayWait(), this::sendOn)
+      using(address, call.mayWait(), connection -> channelOf(connection).thenCompose(this::send))
           .whenComplete((response, failure) -> answered(address, response, failure));
-    }
-
-    private CompletableFuture<R> sendOn(Connection connection) {
-      return channelToWrite(connection, isRepeat())
-          .thenCompose(this::send)
-          .thenApply(
-              response -> {
-                connection.check(headerOf(response));
-                return response;
-              });
-    }
-
-    private boolean isRepeat() {
-      return attempts.hadUnknown() && call.hasId();
     }
 
     private CompletableFuture<R> send(Channel channel) {
       var now = System.nanoTime();
       var request = call.request();
-      if (isRepeat()) {
+      if (attempts.hadUnknown() && call.hasId()) {
         request = call.requestWith(Attempts.age(sent, now));
       } else {
         sent = now;
@@ -436,11 +406,8 @@ final class Caller implements AutoCloseable {
         return;
       }
       var error = errorOf(failure);
-      if (Attempts.isNodeAtFault(error)) {
-        routes.failed(address, System.nanoTime());
-      }
-      var mayRepeat = call.runsOnce() && (!call.hasId() || Attempts.isCoveredById(error));
-      again(attempts, error, mayRepeat, result, this::attempt);
+      avoidIfAtFault(address, error);
+      again(attempts, error, call.runsOnce(), result, this::attempt);
     }
   }
 

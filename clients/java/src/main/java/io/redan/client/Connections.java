@@ -84,7 +84,7 @@ final class Connections implements AutoCloseable {
     Connection found = null;
     for (var each = pool.iterator(); each.hasNext() && found == null; ) {
       var one = each.next();
-      if (!one.isSpent()) {
+      if (!one.isMisrouted) {
         found = !mayWait || one.calls.get() < WAITING_CALLS_MAX ? one : null;
       } else if (one.calls.get() == 0) {
         one.channel.shutdownNow();
@@ -101,6 +101,16 @@ final class Connections implements AutoCloseable {
     }
     found.calls.incrementAndGet();
     return found;
+  }
+
+  /**
+   * Replaces the connections to an address at which another cluster has refused a call. That may be
+   * another shard, which would go on refusing the id that they name.
+   */
+  synchronized void retire(String address) {
+    for (var mayWait : List.of(false, true)) {
+      pools.getOrDefault(new Pool(address, mayWait), List.of()).forEach(one -> one.isMisrouted = true);
+    }
   }
 
   private Connection open(String address) {

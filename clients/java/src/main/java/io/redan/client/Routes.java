@@ -27,9 +27,6 @@ final class Routes {
   /** About as long as a node needs to restart, and longer than an election. */
   static final long AVOID_NANOS = 2_000_000_000;
 
-  /** The first feature level at which a cluster refuses a retry whose id it may have forgotten. */
-  private static final int LEVEL_OF_REQUEST_AGE = 8;
-
   private static final int DEFAULT_PORT = 7400;
   private static final Pattern ADDRESS =
       Pattern.compile("(\\[[^\\[\\]]+]|[^:\\[\\]\\s]+)(?::(\\d{1,5}))?");
@@ -44,10 +41,6 @@ final class Routes {
   /** Until when each address that failed is asked last. */
   private final Map<String, Long> avoided = new HashMap<>();
 
-  /** The highest feature level reported by levelOf, the cluster or shard that answered last. */
-  private int level;
-
-  private String levelOf = "";
   private String target = "";
   private long term;
 
@@ -143,22 +136,8 @@ final class Routes {
     target = address;
   }
 
-  /** Records the feature level in a response. A node that lags may report an earlier one. */
-  synchronized void learnedLevel(ResponseHeader header) {
-    if (!header.getClusterId().equals(levelOf) || header.getFeatureLevel() > level) {
-      levelOf = header.getClusterId();
-      level = header.getFeatureLevel();
-    }
-  }
-
-  /** Returns whether the cluster is known to apply a retried write at most once. */
-  synchronized boolean heedsRequestAge() {
-    return level >= LEVEL_OF_REQUEST_AGE;
-  }
-
   /** Notes a response: in a new term there may be a new leader, which has to be found out. */
   synchronized void answered(ResponseHeader header) {
-    learnedLevel(header);
     if (header.getTerm() > term) {
       term = header.getTerm();
       target = "";

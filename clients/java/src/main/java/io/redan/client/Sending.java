@@ -37,20 +37,14 @@ final class Sending {
 
   private void send(String address) {
     caller
-        .using(
-            address,
-            true,
-            connection ->
-                caller
-                    .channelToWrite(connection, batches.isRepeat())
-                    .thenCompose(channel -> send(connection, channel)))
+        .using(address, true, connection -> caller.channelOf(connection).thenCompose(this::sendOn))
         .whenComplete(
             (error, unsent) -> goOn(address, unsent == null ? error : Caller.errorOf(unsent)));
   }
 
   /** Makes one attempt. Returns why it stopped early, null if it did not. */
-  private CompletableFuture<RedanException> send(Connection connection, Channel channel) {
-    var stream = new Stream(connection);
+  private CompletableFuture<RedanException> sendOn(Channel channel) {
+    var stream = new Stream();
     var nanos = attempts.nanos(System.nanoTime());
     var options = CallOptions.DEFAULT.withDeadlineAfter(nanos, TimeUnit.NANOSECONDS);
     var call = channel.newCall(KVServiceGrpc.getPipelineMethod(), options);
@@ -64,9 +58,7 @@ final class Sending {
       attempt();
       return;
     }
-    if (Attempts.isNodeAtFault(error)) {
-      caller.routes.failed(address, System.nanoTime());
-    }
+    caller.avoidIfAtFault(address, error);
     try {
       if (batches.mayResend()) {
         Later.run(attempts.pauseNanos(error, System.nanoTime(), true), this::attempt);
@@ -82,16 +74,11 @@ final class Sending {
   /** One attempt. gRPC calls its methods one after the other. */
   private final class Stream implements ClientResponseObserver<PipelineRequest, PipelineResponse> {
     final CompletableFuture<RedanException> outcome = new CompletableFuture<>();
-    private final Connection connection;
     private final int before = batches.left();
     private final Iterator<PipelineRequest> messages =
         batches.begin(System.nanoTime()).iterator();
     private ClientCallStreamObserver<PipelineRequest> requests;
     private boolean isSent;
-
-    Stream(Connection connection) {
-      this.connection = connection;
-    }
 
     @Override
     public void beforeStart(ClientCallStreamObserver<PipelineRequest> requests) {
@@ -124,7 +111,6 @@ final class Sending {
         return; // the next attempt may have begun
       }
       try {
-        connection.check(response.getHeader());
         batches.answered(response);
         caller.routes.answered(response.getHeader());
       } catch (RedanException wrong) {

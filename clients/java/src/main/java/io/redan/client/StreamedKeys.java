@@ -36,7 +36,6 @@ final class StreamedKeys extends Spliterators.AbstractSpliterator<ScanEntry> {
 
   private Iterator<ScanEntry> entries = List.<ScanEntry>of().iterator();
   private Context.CancellableContext stream = life.withCancellation();
-  private Connection connection;
   private String address = "";
 
   private StreamedKeys(Caller caller, ScanStreamRequest request) {
@@ -73,7 +72,6 @@ final class StreamedKeys extends Spliterators.AbstractSpliterator<ScanEntry> {
       }
       try {
         var response = next();
-        connection.check(response.getHeader());
         entries = response.getEntriesList().iterator();
         request.setPageToken(response.getNextPageToken());
         if (response.getNextPageToken().isEmpty()) {
@@ -96,7 +94,7 @@ final class StreamedKeys extends Spliterators.AbstractSpliterator<ScanEntry> {
   private ScanStreamResponse next() {
     if (responses == null) {
       stream = life.withCancellation();
-      connection = caller.connectionFor(stream, address);
+      var connection = caller.connectionFor(stream, address);
       var channel = Waiting.on(caller.channelOf(connection));
       var before = stream.attach();
       try {

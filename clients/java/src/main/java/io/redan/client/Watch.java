@@ -207,7 +207,6 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
   }
 
   private void take(WatchResponse response, boolean wasOpen) {
-    connection.check(response.getHeader());
     if (wasOpen
         && response.getChangesCount() == 0
         && response.getNext().equals(request.getStart())) {

@@ -140,19 +140,18 @@ class ConnectionsTest {
   }
 
   @Test
-  void clusterIsCheckedAgainAfterTheConnectionBroke() throws InterruptedException {
+  void clusterIsCheckedAgainAfterACallWasRefused() {
     other.clusterId = "ours";
     node.status = () -> node.leading(other);
-    var port = other.server.getPort();
     try (var client = client(node.address).build()) {
-      client.increment("n");
-      other.server.shutdownNow().awaitTermination();
-      try (var successor = new StandIn(port)) {
-        successor.clusterId = "theirs";
-        client.increment("n");
-        assertEquals(List.of(1, 0), List.of(node.received.get(), successor.received.get()));
-      }
+      CALLS.get("blocking command").accept(client);
+      node.statusFailure = NO_LEADER;
+      other.failures.add(refusal(Status.Code.FAILED_PRECONDITION, "WRONG_CLUSTER", "not_applied"));
+      CALLS.get("blocking command").accept(client);
     }
+    // Once for each of the two connections for waiting calls, and once to find the leader.
+    assertEquals(3, other.statusCalls.get());
+    assertReceived(0, 3);
   }
 
   @Test
@@ -165,17 +164,6 @@ class ConnectionsTest {
       client.increment("n");
     }
     assertReceived(2, 1);
-  }
-
-  @Test
-  void responseOfAnotherClusterOnACheckedConnectionIsRejected() {
-    other.clusterId = "ours";
-    other.answersAs = "theirs";
-    node.status = () -> node.leading(other);
-    try (var client = client(node.address).build()) {
-      assertThrows(OutcomeUnknownException.class, () -> client.increment("n"));
-    }
-    assertReceived(0, 1);
   }
 
   @Test

@@ -68,40 +68,11 @@ class OnceAndInOrderTest {
   }
 
   @Test
-  void belowLevel8OnlyWritesThatWereNotAppliedAndReadsAreRetried() {
-    node.level = 7;
-    node.failures.addAll(List.of(NO_LEADER, LOST));
-    assertThrows(OutcomeUnknownException.class, () -> client.increment("n"));
-    assertEquals(2, node.ids.size());
-
-    node.values.addAll(List.of(List.of(NOT_RUN, NOT_RUN), List.of(NOT_RUN, MAY_HAVE_RUN)));
-    assertEquals(
-        List.of("not_applied:NO_LEADER", "unknown:LEADERSHIP_LOST"),
-        outcomes(client.pipeline().set("a", "").set("b", "")));
-
-    node.failures.addAll(List.of(LOST, Status.OK.asRuntimeException(), BROKEN));
-    assertEquals("v", client.get("k").orElseThrow());
-    assertEquals(List.of("ok"), outcomes(client.pipeline().get("k")));
-  }
-
-  @Test
-  void writeIsRetriedOnceTheLevelHasRisen() {
-    node.level = 7;
-    client.increment("n");
-    node.level = 8;
+  void userWithoutStatusRetriesAWriteOfUnknownOutcome() {
+    node.statusFailure = refusal(Status.Code.PERMISSION_DENIED, "PERMISSION_DENIED", "rejected");
     node.failures.add(LOST);
     client.increment("n");
-    assertEquals(List.of(false, false, true), node.aged);
-  }
-
-  @Test
-  void userWithoutStatusLearnsTheLevelFromAResponse() {
-    node.statusFailure = refusal(Status.Code.PERMISSION_DENIED, "PERMISSION_DENIED", "rejected");
-    node.failures.addAll(List.of(LOST, Status.OK.asRuntimeException(), LOST));
-    assertThrows(OutcomeUnknownException.class, () -> client.increment("n"));
-    client.increment("n");
-    client.increment("n");
-    assertEquals(List.of(false, false, false, true), node.aged);
+    assertEquals(List.of(false, true), node.aged);
   }
 
   @Test

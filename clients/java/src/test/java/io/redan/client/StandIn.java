@@ -113,13 +113,9 @@ final class StandIn implements AutoCloseable {
   final CompletableFuture<Void> isRevoked = new CompletableFuture<>();
   volatile String token = "";
   volatile long term = 1;
-  volatile int level = 8;
   volatile Supplier<StatusResponse> status = () -> leading(this);
   volatile StatusRuntimeException statusFailure;
   volatile String clusterId = "ours";
-
-  /** The cluster id in the header of Increment. */
-  volatile String answersAs = "";
 
   volatile List<String> shardIds = List.of();
   final AtomicInteger statusCalls = new AtomicInteger();
@@ -133,13 +129,9 @@ final class StandIn implements AutoCloseable {
   final Server server;
 
   StandIn() {
-    this(0);
-  }
-
-  StandIn(int port) {
     try {
       server =
-          NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", port))
+          NettyServerBuilder.forAddress(new InetSocketAddress("127.0.0.1", 0))
               .maxConcurrentCallsPerConnection(STREAMS_MAX)
               .addService(new Keys())
               .addService(new Cluster())
@@ -164,7 +156,6 @@ final class StandIn implements AutoCloseable {
     var response =
         StatusResponse.newBuilder().setNode(address).setLeader(leader.address).setTerm(1);
     response.setClusterId(clusterId);
-    response.setHeader(ResponseHeader.newBuilder().setClusterId(clusterId).setFeatureLevel(level));
     for (var node : List.of(this, leader)) {
       response.addMembers(
           Member.newBuilder()
@@ -221,8 +212,7 @@ final class StandIn implements AutoCloseable {
 
     @Override
     public void increment(IncrementRequest request, StreamObserver<IncrementResponse> to) {
-      var header = ResponseHeader.newBuilder().setTerm(term).setClusterId(answersAs);
-      header.setFeatureLevel(level);
+      var header = ResponseHeader.newBuilder().setTerm(term);
       aged.add(Times.duration(request.getRequestAge()).toNanos() > 0);
       answer(
           to,
