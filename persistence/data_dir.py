@@ -26,7 +26,7 @@ Layout:
     RESTORING    there until a restore has finished (persistence.restoring)
 
 Format 1 has no cluster metadata. It is still read, and becomes format 2 when META is next written. Early directories
-of format 2 have no incarnation, which is read as 0. Version 0.6.0 ignores the four fields after it, and drops them.
+of format 2 have no incarnation, which is read as 0. Before 0.7.0, the four fields after it are missing.
 """
 
 import fcntl

@@ -1,7 +1,4 @@
-"""Which names in a directory belong to the volume, and so neither count as content nor may be moved or removed.
-
-The chart has a copy of this rule (helm/redan/files/start.py), because it may run on the image of an earlier version.
-"""
+"""Which names in a directory belong to the volume, and so neither count as content nor may be moved or removed."""
 
 from typing import Final
 

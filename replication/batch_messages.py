@@ -26,7 +26,6 @@ class BatchRequest(Struct, frozen=True):
     batches: list[ForwardBatch]
     term: int
     origin: bytes
-    takes_pieces: bool
 
 
 class BatchResponse(Struct):

@@ -35,8 +35,6 @@ OLDEST_SERVING_LEVEL: Final = 8
 """No data command is served, and no peer is accepted, below this level. The previous release must support it."""
 NEWEST_LEVEL: Final = 9
 """What this version can read."""
-LEVEL_8: Final = 8
-"""An entry is applied with the corrections of a level only if the log had reached that level before it."""
 
 ADVICE_FOR_OLD_RELEASES: Final = (
     "Stop all nodes and start them with the new version, or first upgrade them one at a time to 0.7.0"

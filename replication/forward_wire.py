@@ -21,7 +21,7 @@ type Response = ForwardResponse | BatchResponse
 @lru_cache(maxsize=8)
 def request_end(term: int, origin: bytes) -> bytes:
     """Return the fields that follow the calls and batches of a request."""
-    return ForwardRequest(term=term, origin=origin, takes_pieces=True).SerializeToString()
+    return ForwardRequest(term=term, origin=origin).SerializeToString()
 
 
 def decode_request(content: bytes) -> Request:

@@ -88,8 +88,8 @@ def decode_request(bytes content not None):
         batches.append(batch)
     cdef uint64_t term = take_number(&request, 2)
     origin = bytes_between(part.at, part.end) if take_part(&request, ORIGIN, &part) else b""
-    cdef bint takes_pieces = take_flag(&request, 7)
-    return BatchRequest(batches, term, origin, takes_pieces) if batches and request.at == request.end else None
+    take_flag(&request, 7)  # 0.7.0 sends this field, which nothing reads
+    return BatchRequest(batches, term, origin) if batches and request.at == request.end else None
 
 
 def decode_response(bytes content not None):

@@ -4,8 +4,7 @@ A clock is kept as its *offset*: its reading less this node's monotonic clock. A
 seem behind, never ahead.
 
 A majority agrees if its clocks are within CLOSE_MS of the earliest among them. If there is no such majority, one within
-ROUGH_MS will do, so that machines without a time service still follow their clocks. A member that reports no clock, as
-those of 0.6.0, agrees with this node.
+ROUGH_MS will do, so that machines without a time service still follow their clocks.
 
 Guarantees: the agreed time is at most CLOSE_MS beyond the clocks of a majority.
 Leaves to the caller: reporting a peer's clock before its vote is counted, and then every few seconds (``heard``).
@@ -26,7 +25,6 @@ VALID_MS: Final = 10_000
 """A reading counts for this long, because the clock may have been set since."""
 REUSED_MS: Final = 100
 """A result is reused for this long, unless a clock has moved by more than this."""
-NOT_REPORTED: Final = 0
 
 
 class MemberClocks:
@@ -36,8 +34,8 @@ class MemberClocks:
         self._name = name
         self._voters: tuple[str, ...] = (name,)
         self._outgoing: tuple[str, ...] = ()
-        self._peers: dict[str, tuple[int | None, int]] = {}
-        """Each peer's offset, or None if it reports no clock, and the monotonic time of the reading."""
+        self._peers: dict[str, tuple[int, int]] = {}
+        """Each peer's offset, and the monotonic time of the reading."""
         self._reused_until_ms = self._own_ms = 0
         self._agreed_ms: int | None = None
         self.is_rough = False
@@ -51,17 +49,17 @@ class MemberClocks:
         return before != (self._voters, self._outgoing)
 
     def heard(self, peer: str, clock_ms: int, monotonic_ms: int) -> None:
-        """Take a reading of a peer's clock, or NOT_REPORTED."""
+        """Take a reading of a peer's clock."""
         if peer not in self._peers:
             # A node that is behind hears from members that it does not know yet, so their readings are kept too.
             self._peers = {name: its for name, its in self._peers.items() if monotonic_ms - its[1] <= VALID_MS}
-        self._peers[peer] = None if clock_ms == NOT_REPORTED else clock_ms - monotonic_ms, monotonic_ms
+        self._peers[peer] = clock_ms - monotonic_ms, monotonic_ms
         self._reused_until_ms = 0
 
     def offsets_ms(self, own_ms: int, monotonic_ms: int) -> dict[str, int]:
         """Return the offsets of the voters that have reported lately. ``own_ms`` is this node's."""
         known = {
-            peer: own_ms if offset_ms is None else offset_ms
+            peer: offset_ms
             for peer, (offset_ms, heard_ms) in self._peers.items()
             if monotonic_ms - heard_ms <= VALID_MS
         }

@@ -36,14 +36,13 @@ class Generations(NamedTuple):
     """What a greeting says about the data directories of its two nodes (kvservice/cluster/generations)."""
 
     own: int = 0
-    """0 from a node of 0.6.0."""
     skipped: tuple[tuple[int, int], ...] = ()
     """The sender's directory has had no generation between the two numbers of a pair."""
     of_receiver: int = 0
 
     def has_forgotten(self, generation: int) -> bool:
         """Return whether the sender's directory never had a generation that a member remembers of it."""
-        return 0 < self.own < generation or any(before < generation < after for before, after in self.skipped)
+        return self.own < generation or any(before < generation < after for before, after in self.skipped)
 
 
 class GenerationPort(Protocol):
@@ -83,7 +82,7 @@ class Introduction(NamedTuple):
     feature_level_max: int = 0
     """The peer's ``feature_level_max``."""
     clock_ms: int = 0
-    """The peer's wall clock when it greeted; 0 from a version that does not report it."""
+    """The peer's wall clock when it greeted."""
 
 
 class NodeIdentity:
@@ -166,7 +165,6 @@ class NodeIdentity:
             cluster_address=self.cluster_address,
             cluster_tls_address=self.cluster_tls_address,
             databases=self.databases,
-            takes_pieces=True,  # 0.6.0 sends long requests whole without it
             feature_level_max=self.feature_level_max,
             clock_ms=max(1, self.wall_clock_ms()),
             generation=generations.own,

@@ -5,8 +5,8 @@ nonce and an HMAC of both under the secret → the server checks it before proce
 HMAC ahead of the response → the caller checks that HMAC.
 
 While the secret is being changed, a node has an alternate one too. Its calls carry an HMAC under each, and the server
-answers under a secret that both have. (Earlier versions read only the first HMAC.) While the secret is being introduced
-or removed, it is optional: a caller without one is served, and a server without one is called.
+answers under a secret that both have. While the secret is being introduced or removed, it is optional: a
+caller without one is served, and a server without one is called.
 
 Guarantees: an unauthenticated request is refused before it is parsed. A nonce is valid once, for a minute. The two
 HMACs have different labels, so neither side can reflect the other's. They are compared in constant time. The secret

@@ -18,7 +18,7 @@ from kvservice.cluster.settings_record import SettingsRecord
 from kvservice.dispatch.status import Timers
 from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.node.audit import Change
-from kvservice.node.cluster_wide import CLUSTER_WIDE, can_store, change_for_cluster, has_values
+from kvservice.node.cluster_wide import CLUSTER_WIDE, change_for_cluster, has_values
 from kvservice.node.config_names import REPLICATED_ONLY
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
@@ -63,9 +63,8 @@ class ChangedSettings:
 
     def _submit(self) -> None:
         node, after = self._this_node, self._timers.after
-        left = self._values()
-        node.prefer_settings(left)
-        values = {name: value for name, value in left.items() if can_store(name, node.machine.level)}
+        values = self._values()
+        node.prefer_settings(values)
 
         def ended(change: Change, error: RedanError | None) -> None:
             change.end(error)
@@ -82,5 +81,3 @@ class ChangedSettings:
             shown = [text.encode() for pair in values.items() for text in pair]
             change = node.audit.begin_own("ApplySettings", shown, State.SETTINGS)
             change_for_cluster(node, values, after, partial(ended, change))
-        elif left:
-            after(RETRY_SECONDS, self._submit)

@@ -18,8 +18,8 @@ from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.dispatch.forwarding.replies_for_peers import encode_for_peer
 from kvservice.errors import RequestError
-from kvservice.node.commands.other_nodes import MEMBER_SECONDS, NOT_FOR_PEERS, no_answer
-from kvservice.node.setting_overrides import SENT_TO_PEERS
+from kvservice.node.commands.other_nodes import MEMBER_SECONDS, no_answer
+from kvservice.node.setting_overrides import NEVER_STORED
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.reply_codec import RepliesDamaged, decode_replies
 from kvservice.protocol.table import Args
@@ -74,7 +74,7 @@ class ClientRequests:
 
     async def _run(self, args: Args) -> list[Reply]:
         if not _runs_for_peer(args):
-            return [ErrorReply(RequestError(NOT_FOR_PEERS))]
+            return [ErrorReply(RequestError("this command does not run for another node"))]
         reply: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
         pending = self._run_here(args)
         pending.then(lambda found: None if reply.done() else reply.set_result(found))
@@ -83,5 +83,5 @@ class ClientRequests:
 
 def _runs_for_peer(args: Args) -> bool:
     if args[:2] == [b"CONFIG", b"SET"]:
-        return SENT_TO_PEERS.issuperset(name.decode("latin-1") for name in args[2::2])
+        return NEVER_STORED.issuperset(name.decode("latin-1") for name in args[2::2])
     return len(args) > 1 and args[0].upper() == b"CLIENT" and args[1].upper() in SUBCOMMANDS

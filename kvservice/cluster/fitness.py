@@ -95,7 +95,7 @@ class Condition(Struct, frozen=True, omit_defaults=True):
     echoes_ms: dict[str, int] = {}
     """See cluster/round_trips."""
     clock_ms: int = 0
-    """The wall clock when the condition was sent; 0 from a version that does not report it."""
+    """The wall clock when the condition was sent."""
     is_clock_off: bool = False
     candidacy: Candidacy = NO_CANDIDACY
 

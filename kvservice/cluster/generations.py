@@ -11,7 +11,7 @@ could otherwise elect a leader among the former voters, beside the cluster's own
 Guarantees: a generation is durable before any member learns of it, so no crash looks like a copy. A running node
 announces the generation before its present one, so copies of all members from within RENEW_SECONDS do not accuse each
 other, unless the voters have changed. A member refuses a node that has forgotten a generation, and keeps that one,
-until the quarantine is durable. Members of 0.6.0 remember nothing and skip nothing.
+until the quarantine is durable.
 Leaves to the caller: exchanging the greetings before any Raft message. A copy cannot be detected if no member that the
 node reaches has seen a later generation.
 """

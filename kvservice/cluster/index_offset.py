@@ -17,8 +17,8 @@ from hashlib import sha256
 from secrets import token_hex
 from typing import Final
 
+from kvservice.state_machine.behaviour_levels import SHARDS_OFFSET_INDEXES
 from kvservice.state_machine.machine import Machine
-from replication.feature_level import LEVEL_8
 
 RESTORED_MARK: Final = "ffffff"
 ID_DIGITS: Final = 16
@@ -33,7 +33,9 @@ def restored_cluster_id() -> str:
 
 def index_offset(cluster_id: str, machine: Machine) -> int:
     """Return what a node adds to the log indexes that clients see."""
-    if cluster_id.startswith(RESTORED_MARK) or (machine.shards.plan is not None and machine.level >= LEVEL_8):
+    if cluster_id.startswith(RESTORED_MARK) or (
+        machine.shards.plan is not None and machine.level >= SHARDS_OFFSET_INDEXES
+    ):
         return _offset_of(cluster_id)
     return 0
 

@@ -3,8 +3,8 @@
 A setting has changed if its value differs, or if it was added or removed. It stays changed, also across restarts, until
 the caller reports that the cluster has it.
 
-Guarantees: without a record of the last start, nothing has changed. That is so after an upgrade, a join, a restore or a
-lost disk, and after a step back, because 0.6.0 drops the record. No value is stored, only a salted hash.
+Guarantees: without a record of the last start, nothing has changed. That is so after a join, a restore or a lost
+disk, and in a directory from before 0.7.0. No value is stored, only a salted hash.
 Leaves to the caller: applying the changed settings.
 Layout: the fields of ``_Content`` as JSON, in the field ``settings`` of META.
 """

@@ -148,7 +148,7 @@ class StateLoader:
         self._snapshots = snapshots
         snapshots.loaded(self._machine.index)
         self._runner.wall_clock_ms = node.log_time.now_ms
-        notes = AheadNotes(self._machine, node)
+        notes = AheadNotes(node)
         node.before_write_ahead, self._router.scripts.before_batch = notes.before_write, notes.before_scripts
         self._runner.on_configuration.append(self._configuration_changed)
         self._runner.on_restore.append(self._restore)

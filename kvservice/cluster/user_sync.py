@@ -9,7 +9,7 @@ Each question to a member is answered within MEMBER_SECONDS. It is repeated whil
 
 Guarantees: a member that is down delays nothing. One that does not answer delays a change of a user by about a second,
 and keeps its old users until it has caught up. But it is asked again if it is known to have stopped clients, or while
-writes are slowed. Members of 0.5.0 do not wait for their writes.
+writes are slowed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Keeps track of the smallest voter's memory, from which the default of ``maxmemory`` follows (node/memory_budget).
 
-Members tell each other their limits in their status reports, as those of 0.6.0 do too. A voter that is down counts with
-its last limit, because it will have to hold all data when it returns. From feature level 8 on, the leader also writes
-the limits into the log, for nodes that have had no report since they started. Learners and removed voters do not count.
+Members tell each other their limits in their status reports. A voter that is down counts with its last limit, because
+it will have to hold all data when it returns. The leader also writes the limits into the log, for nodes that have had
+no report since they started. Learners and removed voters do not count.
 
 Leaves to the caller: calling ``check`` periodically.
 """
@@ -16,7 +16,6 @@ from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import Reply
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.voter_memory import VoterMemoryTable
-from replication.feature_level import LEVEL_8
 
 
 class VoterMemory:
@@ -39,7 +38,7 @@ class VoterMemory:
             node.budget.smallest_voter_bytes = smallest_bytes
             node.config_changed(frozenset())
         is_due = len(voters) > 1 and limits != self._table.limits
-        if is_due and not self._is_asked and node.consensus.is_leader and node.machine.level >= LEVEL_8:
+        if is_due and not self._is_asked and node.consensus.is_leader:
             self._is_asked = True
             words = [word for name, limit_bytes in limits.items() for word in (name.encode(), b"%d" % limit_bytes)]
             self._client.ask(0, [[VOTER_MEMORY, *words]], self._answered)

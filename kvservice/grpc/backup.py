@@ -39,7 +39,6 @@ from persistence.errors import StorageError
 from persistence.snapshot import SnapshotReader, snapshot_path
 from redan.backup.v1 import backup_pb2
 from replication.core.messages import Entry
-from replication.feature_level import LEVEL_8
 
 PIECE_BYTES_MAX: Final = 1 << 20
 """Copying this much into a message blocks the event loop for less than a millisecond."""
@@ -115,7 +114,7 @@ class BackupService:
         numbers = (request.snapshot_index, request.size_bytes, request.log_index)
         await self._write(context, [RECORD, request.target.encode(), *(b"%d" % number for number in numbers)])
         machine, oldest_index = self._backend.machine, min(request.oldest_snapshot_index, request.snapshot_index)
-        if machine.level >= LEVEL_8 and machine.tables.of(BackupTable).before(request.target, oldest_index):
+        if machine.tables.of(BackupTable).before(request.target, oldest_index):
             await self._write(context, [PRUNED, request.target.encode(), b"%d" % oldest_index])
         return backup_pb2.RecordBackupResponse(header=self._backend.header())
 

@@ -274,7 +274,7 @@ class MigrationService:
                     session.check(*args)
                 plan.place(database, [PACKED, encode_commands(group)], group)
                 plan.specs.add(self._table.spec_for([PACKED, b""]))
-        name = BATCH.name_for(plan.specs, is_watching=True)
+        name = BATCH.name_for(plan.specs, is_write=True)
         args = _batch(request.importer, request.progress, request.refused + len(plan.failed), name, plan.commands)
         replies = list_of(await self._once(context, request, plan.first_database, args))
         return pb.ApplyCommandsResponse(refusals=self._settle(plan, replies), failed=len(plan.failed))

@@ -19,12 +19,11 @@ from google.protobuf.duration_pb2 import Duration
 
 from kvservice.commands.internal import blocked_request_ids
 from kvservice.commands.internal.request_ids import wrapped
-from kvservice.errors import RequestError, RequestIdExpired
+from kvservice.errors import RequestError
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.table import Args, CommandTable, leaf
 from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX, prefix_for
 from kvservice.state_machine.tables.retries import as_retry
-from replication.feature_level import LEVEL_8
 
 DELAY_MS_MIN: Final = 5000
 """Several retransmissions of TCP. With more, a cluster that forgets ids within seconds would refuse every retry."""
@@ -50,12 +49,9 @@ class Retry(NamedTuple):
     """What is left of the call's timeout; infinite if it has none."""
     now_ms: int
     """The log's time."""
-    level: int
 
     def logged_id(self, request_id: bytes) -> bytes:
-        """Return the id with the retry's age. Raise RequestIdExpired while the cluster cannot check that."""
-        if self.level < LEVEL_8:
-            raise RequestIdExpired
+        """Return the id with the retry's age."""
         delay_ms = DELAY_MS_MIN if self.timeout_s == inf else max(DELAY_MS_MIN, ceil(self.timeout_s * 1000))
         return as_retry(request_id, self.age_ms + delay_ms, self.now_ms)
 
@@ -84,7 +80,7 @@ def once(
     owner: bytes = b"",
     retry: Retry | None = None,
 ) -> Args:
-    """Wrap a write for deduplication; return any other command as it is. Raise InvalidField, RequestIdExpired."""
+    """Wrap a write for deduplication; return any other command as it is. Raise InvalidField."""
     if not request_id:
         return command
     encoded = request_id.encode()

@@ -64,9 +64,9 @@ def start_timeout(seconds: float) -> float:
     return seconds - min(seconds * RESPONSE_SHARE, RESPONSE_SECONDS_MAX)
 
 
-def retry_of(age_ms: int, due_s: float, timers: Timers, machine: Machine) -> Retry:
+def retry_of(age_ms: int, due_s: float, timers: Timers) -> Retry:
     """Describe a retry that has just arrived, and that may be started until ``due_s``."""
-    return Retry(age_ms, due_s - timers.now() + RESPONSE_SECONDS_MAX, timers.wall_clock_ms(), machine.level)
+    return Retry(age_ms, due_s - timers.now() + RESPONSE_SECONDS_MAX, timers.wall_clock_ms())
 
 
 class Submitted:
@@ -175,7 +175,7 @@ class ApiSession(IndexedSession[Submitted]):
         """
         # A stream's deadline is for all its batches, and says nothing about the delay of one.
         due_s = inf if self.sends_pipelines else self.due_s
-        retry = retry_of(age_ms, due_s, self._timers, self._machine) if age_ms else None
+        retry = retry_of(age_ms, due_s, self._timers) if age_ms else None
         return once(self._this_node.table, command, request_id, field, owner_prefix(self.user), retry)
 
     def end_in(self, seconds: float) -> None:

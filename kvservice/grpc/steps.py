@@ -95,5 +95,5 @@ class Caller(Submission):
         request_id = request.request_id
         if not request_id:
             return args
-        retry = retry_of(age_ms, self.due_s, self._timers, self._machine) if age_ms else None
+        retry = retry_of(age_ms, self.due_s, self._timers) if age_ms else None
         return once(self._machine.table, args, request_id, "request_id", owner_prefix(self.client.user), retry)

@@ -83,9 +83,9 @@ class Report(Struct, frozen=True, omit_defaults=True):
     memory_bytes: int = 0
     memory_bytes_max: int = 0
     memory_limit_bytes: int = 0
-    """What the whole process may use; 0 from a version that does not report it."""
+    """What the whole process may use."""
     resident_bytes: int = 0
-    """The resident memory of the process; 0 from a version that does not report it."""
+    """The resident memory of the process."""
     oversized_bytes: int = 0
     """The resident memory of the process if that is far more than its data explains, and otherwise 0."""
     policy: str = ""

@@ -4,13 +4,11 @@ Each database sums up the costs of its keys, values and expiry times as they cha
 buckets have to spare is part of those costs, as an average. So deleting a key lowers the sum at once, which eviction
 relies on, although its bucket shrinks only later.
 
-Below feature level 8, a member may run 0.6.0, which needs up to four times the memory for a key. Keys then count about
-as much as they do there, so that a new leader admits no more than that member can hold. They never count more, at any
-level, because an upgrade must not cause evictions.
+A key's copy in the sorted index counts at most what the compact table has saved on that key, compared with a dict of
+objects. Released versions count no more than that, and an upgrade must not cause evictions.
 
-Guarantees: ``used_bytes`` costs a few additions per database. From level 8 on, it is within 15 % of the growth of the
-process for keys and values of all sizes (tests/kvservice/keyspace/test_memory.py measures it). No log entry depends on
-it.
+Guarantees: ``used_bytes`` costs a few additions per database. It is within 15 % of the growth of the process for keys
+and values of all sizes (tests/kvservice/keyspace/test_memory.py measures it). No log entry depends on it.
 Leaves to the caller: calling ``refresh`` ten times a second. Connection buffers and the log are not counted.
 """
 
@@ -25,7 +23,6 @@ from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost, object_co
 from kvservice.structures import List
 from kvservice.structures.sorted_keys import BYTES_PER_KEY as BYTES_IN_ORDER
 from kvservice.structures.sorted_keys import copied_bytes
-from replication.feature_level import LEVEL_8
 
 TREE_BYTES_PER_KEY_MAX: Final = 32
 ACCESS_BYTES_PER_KEY_MAX: Final = 24
@@ -36,15 +33,15 @@ SAMPLED_KEYS: Final = 256
 """About half a millisecond of work."""
 REFRESHES_PER_SAMPLE: Final = 10
 
-RELEASED_ENTRY_BYTES: Final = 26
-"""What a key takes in a dict of 0.6.0, if that is full. The average is 37, which is the margin for sampling errors."""
-RELEASED_INTEGER_BYTES: Final = 32
-RELEASED_EXPIRY_BYTES: Final = 24
+DICT_ENTRY_BYTES: Final = 26
+"""What a key takes in a dict that is full. The average is 37, which is the margin for sampling errors."""
+DICT_INTEGER_BYTES: Final = 32
+DICT_EXPIRY_BYTES: Final = 24
 SMALL_LIST_BYTES_MAX: Final = 256
 LIST_DIFFERENCE_BYTES: Final = 48
-"""A small list takes so much more in 0.6.0, and a larger one may take so much less."""
+"""A small list takes so much more as objects, and a larger one may take so much less."""
 BYTEARRAY_DIFFERENCE_BYTES: Final = 32
-"""On the Python of 0.6.0, the content of a bytearray has no header."""
+"""The header of a bytearray's content."""
 
 
 class MemoryMeter:
@@ -53,7 +50,7 @@ class MemoryMeter:
     def __init__(self, databases: Sequence[Database]) -> None:
         self._databases = databases
         self.extra_key_bytes = 0
-        """What each key counts beyond its cost: for 0.6.0, or for its copy in the sorted index. It is an average."""
+        """What each key counts beyond its cost, for its copy in the sorted index. It is an average."""
         self._sampled_for: object = None
         self._refreshes = 0
 
@@ -83,36 +80,33 @@ class MemoryMeter:
                 size += 0 if db.indexes is None else db.indexes.cost
         return size
 
-    def refresh(self, level: int) -> None:
-        """Update ``extra_key_bytes`` for the cluster's feature level: once a second, and after large changes."""
-        is_released = level < LEVEL_8
-        databases = [db for db in self._databases if db.key_count and (is_released or db.order is not None)]
+    def refresh(self) -> None:
+        """Update ``extra_key_bytes``: once a second, and after large changes."""
+        databases = [db for db in self._databases if db.key_count and db.order is not None]
         keys = sum([db.key_count for db in self._databases]) if databases else 0
         self._refreshes += 1
-        sampled_for = is_released, len(databases), keys.bit_length(), self._refreshes // REFRESHES_PER_SAMPLE
+        sampled_for = len(databases), keys.bit_length(), self._refreshes // REFRESHES_PER_SAMPLE
         if sampled_for == self._sampled_for:
             return
         self._sampled_for, size = sampled_for, 0
         for db in databases:
             ranks = range(0, db.key_count, keys // SAMPLED_KEYS + 1)
             sample = [db.table.key_at(rank) for rank in ranks]
-            extra_bytes = sum([_saved_bytes(db, key) for key in sample])
-            if not is_released:
-                extra_bytes = min(extra_bytes, copied_bytes(sample))
+            extra_bytes = min(sum([_saved_bytes(db, key) for key in sample]), copied_bytes(sample))
             size += extra_bytes * db.key_count // len(sample)
         self.extra_key_bytes = max(0, size) // max(1, keys)
 
 
 def _saved_bytes(db: Database, key: bytes) -> int:
-    """Return a low estimate of how much more 0.6.0 counts for a stored key."""
-    size = object_cost(len(key)) + RELEASED_ENTRY_BYTES - key_cost(key)
+    """Return a low estimate of how much more a stored key would take in a dict of objects."""
+    size = object_cost(len(key)) + DICT_ENTRY_BYTES - key_cost(key)
     value = db.table[key]
     if type(value) is bytes:
         size += object_cost(len(value)) - cost_of(value)
     elif type(value) is int:
-        size += RELEASED_INTEGER_BYTES - cost_of(value)
+        size += DICT_INTEGER_BYTES - cost_of(value)
     elif type(value) is bytearray:
         size -= BYTEARRAY_DIFFERENCE_BYTES
     elif type(value) is List:
         size += LIST_DIFFERENCE_BYTES if value.cost <= SMALL_LIST_BYTES_MAX else -LIST_DIFFERENCE_BYTES
-    return size if db.stored_expiry(key) is None else size + RELEASED_EXPIRY_BYTES - EXPIRY_BYTES
+    return size if db.stored_expiry(key) is None else size + DICT_EXPIRY_BYTES - EXPIRY_BYTES

@@ -103,13 +103,11 @@ class AuditTrail:
             # The reply 0 is that of a compare-and-set that has failed.
             if self.changes and reply != 0:
                 self._step_applied(spec.audit.step_of, spec.audit.shown(args) if spec.audit.shown else ())
-        elif session is not None and spec.is_audited(args):
-            author = session.author_of(None)
-            # A follower writes the event itself, unless it is too old even to describe its client.
-            if session.kind is not REMOTE or author is session:
-                event = self.event_of(author, spec, args, db)
-                event.index = self._machine.context.index
-                self.write(event)
+        elif session is not None and session.kind is not REMOTE and spec.is_audited(args):
+            # A follower writes the events of its own clients.
+            event = self.event_of(session.author_of(None), spec, args, db)
+            event.index = self._machine.context.index
+            self.write(event)
 
     def write_notes(self, payload: bytes, origin: bytes) -> bool:
         """Write this node's events from the header of the current entry, once; return whether that has any node's."""
@@ -218,7 +216,7 @@ class AuditTrail:
 
     def _event_by(self, author: Session, name: str, shown: Words) -> AuditEvent:
         return AuditEvent(
-            command=name, arguments=line_of(shown), user=text_of(author.user) or None, address=author.address,
+            command=name, arguments=line_of(shown), user=text_of(author.user), address=author.address,
             client_name=text_of(author.name), shard=self._config.shard, relayed_over=author.relayed_over,
         )  # fmt: skip
 

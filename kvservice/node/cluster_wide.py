@@ -15,12 +15,11 @@ from kvservice.commands.internal.settings import CHANGE, ONLY_STORED
 from kvservice.errors import RedanError
 from kvservice.keyspace.events import NOTIFY, letters_of
 from kvservice.node.config_names import DECIDED_BY_LEADER, REPLICATED_ONLY
-from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, fields_of, stored_value
+from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, fields_of, stored_value
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.search.defaults import SEARCH_DEFAULTS, parse_default
 from kvservice.settings.config import Config
-from replication.feature_level import LEVEL_8
 
 CLUSTER_WIDE: Final[Mapping[str, str]] = {
     name: name.replace("-", "_") for name in sorted({*DECIDED_BY_LEADER, *REPLICATED_ONLY})
@@ -48,11 +47,6 @@ def _stored(name: str, value: object) -> str:
     if name in SEARCH_DEFAULTS:
         return parse_default(name, text)
     return letters_of(text) if name == NOTIFY else text
-
-
-def can_store(name: str, level: int) -> bool:
-    """Return whether every member at a feature level applies the cluster's value of a setting."""
-    return level >= LEVEL_8 or (name not in APPLIED_BY_EACH_NODE and name != PERCENTILES)
 
 
 def has_values(node: ThisNode, values: Mapping[str, str], *, stores_all: bool = False) -> bool:

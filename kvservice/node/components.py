@@ -48,8 +48,9 @@ class MachinePort(Protocol):
     def memory(self) -> MemoryPort:
         """Memory accounting."""
 
-    def watches_with(self, name: bytes) -> WatchTable:
-        """Return the table that has a watch, if this node has it at all."""
+    @property
+    def leader_watches(self) -> WatchTable:
+        """The keys of WATCH, if this node leads."""
 
 
 class ConsensusPort(Protocol):

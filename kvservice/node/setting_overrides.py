@@ -34,8 +34,6 @@ NEVER_STORED: Final = frozenset({"loglevel", "protected-mode"})
 The log level must be adjustable without a leader. A stored ``protected-mode no`` would open every machine that joins
 the cluster or restores its backup.
 """
-SENT_TO_PEERS: Final = APPLIED_BY_EACH_NODE | NEVER_STORED | {PERCENTILES}
-"""What CONFIG SET passes on to the other nodes if the cluster does not store it, as below feature level 8."""
 _PUBSUB_FIELDS: Final = ("pubsub_buffer_bytes_max", "pubsub_buffer_bytes_soft", "pubsub_buffer_seconds")
 _SIZE_FIELDS: Final = frozenset({"value_bytes_max", "query_buffer_bytes_max"})
 """The only ones that can conflict with another setting."""

@@ -167,12 +167,12 @@ class ThisNode:
 
     def describe(self, session: Session, running: Args = ()) -> str:
         """Return a session's line of CLIENT LIST; ``running`` is the command that it waits for."""
-        is_watch_broken = self.machine.watches_with(session.watch).is_broken(session.watch, self.machine.databases)
+        is_watch_broken = self.machine.leader_watches.is_broken(session.watch, self.machine.databases)
         return describe(session, monotonic(), self.table, running, is_watch_broken)
 
     def _describe_denied(self, session: Session, running: Args = ()) -> str:
         """Return a session's line of ACL LOG, which each command of a pipeline may need."""
-        is_watch_broken = self.machine.watches_with(session.watch).has_noted_change(session.watch)
+        is_watch_broken = self.machine.leader_watches.has_noted_change(session.watch)
         return describe(session, monotonic(), self.table, running, is_watch_broken)
 
     def weakest_settings(self) -> tuple[str, int]:

@@ -1,7 +1,8 @@
 """Gives the cluster this node's ``requirepass`` and ``requirepass_alternate`` (node/acl/required).
 
 A setting replaces the cluster's password if it has changed (cluster/settings_record), or after a restore. Otherwise the
-node gives its passwords only to a cluster that has never had any: one that it has founded, or that rises to level 8.
+node gives its passwords only to a cluster that has never had any: one that it has founded, or whose data is from below
+feature level 8.
 
 Guarantees: until the cluster has a changed setting, this node goes by its own value. Removing the setting from one node
 opens no node that still has it.
@@ -22,7 +23,6 @@ from kvservice.errors import RedanError
 from kvservice.node.acl.required import PASSWORD_SETTINGS, REQUIREPASS, ChangedPasswords, Required, given_passwords
 from kvservice.node.acl.rules import User
 from kvservice.node.acl.users import DEFAULT_RULES
-from kvservice.node.shared_password import shares_password
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.table import Args
@@ -30,9 +30,8 @@ from kvservice.state_machine.shard_plan import HOME
 from kvservice.state_machine.tables.users import DEFAULT, Rules, UserTable
 
 RETRY_SECONDS: Final = 0.02
-"""A new cluster reaches its feature level within moments."""
-RETRY_SECONDS_MAX: Final = 1.0
-"""A cluster may also be held at an old level for weeks."""
+"""After another change came first."""
+ERROR_RETRY_SECONDS: Final = 1.0
 
 log = Log("users")
 
@@ -71,8 +70,7 @@ class PasswordSettings:
 
     async def apply_changed(self) -> None:
         """Give the cluster the settings that have changed. Raise RedanError."""
-        # Below level 8 each node goes by its own settings, so a change is complete with the restart.
-        if self._changed.names and shares_password(self._node):
+        if self._changed.names:
             while not await self._give():  # noqa: ASYNC110 - another change came first
                 await asyncio.sleep(RETRY_SECONDS)
         self._node.permissions.prefer_settings(None)
@@ -83,18 +81,17 @@ class PasswordSettings:
             log.info(Event.SETTINGS_APPLIED, settings=names)
 
     async def give_first(self) -> None:
-        """Give the passwords to a cluster that has none, as soon as its feature level allows."""
-        node, seconds = self._node, RETRY_SECONDS
-        may_give = not self._record.has_joined or not shares_password(node)
-        while may_give and node.config.shard == HOME and node.config.requirepass and not self._table.required:
+        """Give the passwords to a cluster that has none."""
+        config = self._node.config
+        may_give = not self._record.has_joined and config.shard == HOME
+        while may_give and config.requirepass and not self._table.required:
             try:
-                if shares_password(node) and await self._give():
+                if await self._give():
                     return
+                await asyncio.sleep(RETRY_SECONDS)
             except RedanError as error:
                 log.warning(Event.USERS_NOT_LOADED, error=f"{REQUIREPASS}: {error}")
-                seconds = RETRY_SECONDS_MAX
-            await asyncio.sleep(seconds)
-            seconds = min(seconds * 1.1, RETRY_SECONDS_MAX)
+                await asyncio.sleep(ERROR_RETRY_SECONDS)
 
     async def _give(self) -> bool:
         """Return whether the cluster has the passwords; not if another change came first. Raise RedanError."""

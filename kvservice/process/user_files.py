@@ -39,7 +39,6 @@ from kvservice.node.acl.required import Required
 from kvservice.node.acl.rules import User
 from kvservice.node.acl.users import DEFAULT, DEFAULT_RULES
 from kvservice.node.duties import OnFailure
-from kvservice.node.shared_password import shares_password
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.process.password_settings import PasswordSettings
@@ -269,7 +268,7 @@ class UserFiles:
         rules = user_of(self._command_table, [b"on", b"#" + request.password_hash, b"~*", b"&*", b"+@all"]).text()
         permissions = self._permissions
         command = [USER, request.user, permissions.rules_of(request.user), rules]
-        if request.user == DEFAULT and permissions.required.is_on and shares_password(self._this_node):
+        if request.user == DEFAULT and permissions.required.is_on:
             command = [DEFAULT_USER, *command[2:], permissions.stored_required, Required(is_on=True).encode()]
         if not await self._change(command):
             return False

@@ -69,7 +69,7 @@ class AuditEvent(Struct, kw_only=True):
     command: str
     arguments: str = ""
     user: str | None
-    """None if a node of 0.6.0 has passed the command on without it."""
+    """None only in the header of a stored entry whose client was not described."""
     address: str
     client_name: str = ""
     outcome: str = "done"

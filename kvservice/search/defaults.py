@@ -1,11 +1,9 @@
-"""The cluster-wide settings that apply to a query without DIALECT or SCORER. Changing one needs feature level 7."""
+"""The cluster-wide settings that apply to a query without DIALECT or SCORER."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final
-
-from replication.feature_level import LEVEL_8
 
 DEFAULT_DIALECT: Final = "search-default-dialect"
 DEFAULT_SCORER: Final = "search-default-scorer"
@@ -15,14 +13,6 @@ SEARCH_DEFAULTS: Final[Mapping[str, str]] = {DEFAULT_DIALECT: "1", DEFAULT_SCORE
 DIALECTS: Final = (1, 2, 3)
 BM25: Final = "BM25STD"
 """Redis's name of the only scorer."""
-
-
-def default_scorer(stored: Mapping[str, str], level: int) -> str:
-    """Return the scorer of a query that names none; empty if such a query is not ranked.
-
-    Below level 8 a member may run a version that does not rank by default, and all members must page alike.
-    """
-    return stored.get(DEFAULT_SCORER) or (BM25 if level >= LEVEL_8 else "")
 
 
 def parse_default(name: str, value: str) -> str:

@@ -150,8 +150,6 @@ class Query:
         """By the name under which the results have them."""
         self.has_arrays = dialect >= 3
         """Whether the matches of a path are shown as an array, of which the first value is compared."""
-        self.asks_for_ranking = False
-        """Whether the query uses ``~`` or ``$weight``."""
         self.filter = self._filter()
         self.nearest = self._nearest()
         """For KNN, the number of results and the name of their distance."""
@@ -291,7 +289,6 @@ class Query:
 
     def _optional(self, columns: TextColumns) -> Filter | None:
         self._scanner.count(b"~")
-        self.asks_for_ranking = True
         part = self._expression(columns, _TILDE) if self._is_dialect_1 else self._scope(columns)
         return None if part is None else optional(part, self._work)
 
@@ -329,7 +326,6 @@ class Query:
         return part
 
     def _weight(self, word: bytes) -> float:
-        self.asks_for_ranking = True
         text = self._scanner.value_of(word)
         weight = number_in(text)
         if weight is None or not 0 <= weight < inf:

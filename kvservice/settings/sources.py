@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from pydantic import ValidationError
 
-from kvservice.settings.config import REMOVED_SETTINGS, SETTINGS, Config
+from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.durations import in_unit
 from kvservice.settings.env_file import is_env_file, read_variables
 from kvservice.settings.rows import ENVIRONMENT_PREFIX, Setting
@@ -152,8 +152,6 @@ def unknown_name(where: str, name: str, known: Iterable[str]) -> str:
     """Return the error message for an unknown setting, with the closest known name as a suggestion."""
     import difflib  # imported late, because only this error needs it
 
-    if advice := REMOVED_SETTINGS.get(name.lower().lstrip("-").replace("-", "_").removeprefix("redan_")):
-        return f"{where}: this setting has been removed; {advice}"
     near = difflib.get_close_matches(name, list(known), n=1, cutoff=0.6)
     return f"{where}: no such setting" + (f"; did you mean {near[0]}?" if near else "")
 

@@ -16,8 +16,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvservice.commands.internal.request_ids import has_age
-from kvservice.commands.internal.transactions import FIRST_WATCHES, ON_LEADER, with_watch
+from kvservice.commands.internal.transactions import FIRST_WATCHES
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.earlier_writes import EarlierWrites
 from kvservice.dispatch.clients.watch import ClientWatches
@@ -36,7 +35,6 @@ from kvservice.errors import (
     NotAppliedError,
     OutcomeUnknownError,
     Overloaded,
-    RequestIdExpired,
     ShardUnreachable,
     ShuttingDown,
 )
@@ -56,8 +54,6 @@ from kvservice.shards.relay_messages import Action, Control, Messages, Request
 from kvservice.shards.relayed import Relayed, RelayedSession, watch_of
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.slot_check import slot_of_command
-from kvservice.state_machine.tables.watched_keys import WatchTable
-from replication.feature_level import LEVEL_8
 
 RESENT: Final = (Moved, Loading, ShuttingDown, ShardUnreachable, EarlierCommandFailed)
 """The refusals after which another attempt may succeed. NoLeader is not one: the owner has waited already."""
@@ -221,7 +217,6 @@ class Relay:
     ) -> None:
         self.config = this_node.config
         self.table = this_node.table
-        self._machine = machine
         self._this_node = this_node
         self.timers = timers
         self._read_modes = read_modes
@@ -295,14 +290,9 @@ class Relay:
         if link.queued_bytes > messages.QUEUED_BYTES_MAX:
             answered([ErrorReply(Overloaded())] * len(commands))
             return
-        report = self.map.report_of(shard)
-        is_older = report is None or report.level < LEVEL_8
-        if is_older:
-            request.commands = [*map(_as_released, request.commands)]
-        if is_older and any(map(has_age, request.commands)):
-            # That shard might take a retry for a new request.
-            error = ShardUnreachable(f"shard {shard} has not reported yet") if report is None else RequestIdExpired()
-            answered([ErrorReply(error)] * len(commands))
+        if self.map.report_of(shard) is None:
+            # Only its report shows whether its version is too old (shards/links).
+            answered([ErrorReply(ShardUnreachable(f"shard {shard} has not reported yet"))] * len(commands))
             return
         if link not in self._sent:
             self._sent[link] = {}
@@ -331,7 +321,6 @@ class Relay:
             session.due_s - self.timers.now(),
             self._this_node.permissions.revision,
             self.timers.now() - sender.since_s if sender.blocks else 0.0,
-            asks_for_work=True,
             authors=encode_authors(session, [session.author_of(None)]),
             is_ordered=session.is_ordered,
         )
@@ -379,12 +368,9 @@ class Relay:
 
     def release_watches(self, session: Session, commands: Sequence[Routed]) -> None:
         """After a round, end those of its watches that the session no longer has, wherever they are."""
-        table = self._machine.tables.of(WatchTable)
         for each in commands:
             if (name := watch_of(each.args)) and name != session.watch:
-                is_elsewhere = self._forget_elsewhere(name)
-                if name in table or (name.endswith(ON_LEADER) and not is_elsewhere):
-                    self._watches.forget(name)
+                self._watches.forget(name)
 
     def _forget_elsewhere(self, name: bytes) -> bool:
         """End a watch on another shard; return whether this shard need not look for it."""
@@ -407,12 +393,6 @@ def _is_repeatable(command: Routed) -> bool:
 def _is_watching(session: Session, commands: Sequence[Routed]) -> bool:
     """Return whether some reads may be within a watch. Admission has already ended that of an EXEC among them."""
     return bool(session.watch) or any(watch_of(each.args) for each in commands if each.spec.inside is not None)
-
-
-def _as_released(args: list[bytes]) -> list[bytes]:
-    """Return a command as a shard below level 8 knows it. Any name will do for a watch, because that is translated."""
-    name = watch_of(args)
-    return [with_watch(args, name.removesuffix(ON_LEADER))[0], *args[1:]] if name else args
 
 
 def _is_without_leader(reply: Reply) -> bool:

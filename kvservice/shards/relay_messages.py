@@ -49,12 +49,12 @@ class Request(msgspec.Struct, array_like=True):
     """The revision of the users by which the client was authenticated, and found to be unrestricted or not."""
     waited_s: float
     """How long a blocking command has waited already."""
-    asks_for_work: bool = False
-    """Whether the response is to have ``work_ns``. Nodes of 0.5.0 neither know this field nor could decode that one."""
+    asks_for_work: bool = True
+    """Always true. Without it, a node of 0.7.0 leaves ``work_ns`` out of its response."""
     authors: bytes = b""
-    """The client, for the owner's logs (protocol/authors). Nodes of 0.6.0 neither send nor read it."""
+    """The client, for the owner's logs (protocol/authors)."""
     is_ordered: bool = False
-    """Whether the session is ordered (protocol/ordering). Nodes of 0.6.0 neither send nor read it."""
+    """Whether the session is ordered (protocol/ordering)."""
 
 
 class Response(msgspec.Struct, array_like=True):

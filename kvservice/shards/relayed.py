@@ -1,9 +1,9 @@
 """The owner's side of the relay: runs the requests that other shards' nodes, or this node itself, have routed here.
 
 Each request gets a session of its own, which is forwarded, blocked and failed over like that of any local client. Only
-a WATCH outlives its request. It needs a name of this node, of the kind that this shard has, so the names of a link's
-watches are translated. A name that is unknown here, because the link has changed or the slot has moved, becomes one
-that no watch has, and EXEC then returns null.
+a WATCH outlives its request. It needs a name of this node, so the names of a link's watches are translated. A name that
+is unknown here, because the link has changed or the slot has moved, becomes one that no watch has, and EXEC then
+returns null.
 
 What a blocking command has popped is offered first, and sent only when the caller has accepted. If the link ends before
 that, no client can have got it, so it is put back. The offer is in the log, so that it is also put back if
@@ -261,7 +261,7 @@ class Relayed:
         def begun(session: RelayedSession) -> None:
             caller.sessions[request.number] = session
             session.offers_pops = True
-            session.relayed_over = caller.number if request.authors else 0
+            session.relayed_over = caller.number
 
         self.run(request, answered, begun)
 
@@ -309,7 +309,7 @@ class Relayed:
                 # Not at once, because an entry may be being applied.
                 self._timers.soon(partial(self._watches.forget, name))
         response: tuple[object, ...] = request.number, encode_for_peer(replies, link.name)
-        if request.asks_for_work and session is not None:
+        if session is not None:
             response += (self._pipeline_parts.measured_ns(session, session.work_ns),)
         messages.send(link, messages.REPLY, messages.encode(response))
 

@@ -57,10 +57,6 @@ class Server(Protocol):
     def is_listening(self) -> bool:
         """Whether a process would accept a connection."""
 
-    @property
-    def cluster_level(self) -> int:
-        """The cluster feature level that the host's process has applied; 0 if the host is down."""
-
     def number_at(self, key: bytes) -> int:
         """Return the integer stored at a key on this host, or 0."""
 

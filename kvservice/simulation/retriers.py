@@ -25,7 +25,6 @@ from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.state_machine.tables.request_ids import prefix_for
 from kvservice.state_machine.tables.retries import as_retry
-from replication.feature_level import LEVEL_8
 
 RULE: Final = "a retry is applied once"
 TAG: Final = b"{retried}"
@@ -74,18 +73,17 @@ class Retrier(Client):
     def _plan(self) -> Plan:
         if self.is_closing:
             return []
-        may_retry = self._server is not None and self._server.cluster_level >= LEVEL_8
-        self._is_repeated = may_retry and bool(self._requests) and self._random.random() < 0.5
+        self._is_repeated = bool(self._requests) and self._random.random() < 0.5
         if self._is_repeated:
             request = self._random.choice((self._requests[-1], self._random.choice(self._requests)))
             has_age, request.is_first_held = not request.is_first_held, False
         else:
             self._value_counter += 1
             key = b"%b%b %d" % (TAG, self.name.encode(), self._value_counter)
-            has_age = may_retry and self._random.random() < 0.2
-            request = _Request(key, may_retry and self._random.random() < 0.3, self._clock.now_us, has_age)
+            has_age = self._random.random() < 0.2
+            request = _Request(key, self._random.random() < 0.3, self._clock.now_us, has_age)
             self._requests.append(request)
-        request_id = prefix_for(self.name.encode()) + request.key if may_retry else request.key
+        request_id = prefix_for(self.name.encode()) + request.key
         if has_age:
             # While the first attempt is held, nothing can have been applied, so any age is safe.
             age_ms = 0 if request.is_first_held else (self._clock.now_us - request.sent_us) // 1000 + DELAY_MS

@@ -89,3 +89,28 @@ INDEXES_SHARE_A_BUDGET: Final = 7
 """There can be 128 indexes and 1,024 aliases, with 256 KiB of paths and stop words."""
 ACL_FILES_NAME_AGGREGATION: Final = 7
 """Rules that name FT.AGGREGATE or FT.TAGVALS are left out likewise."""
+
+# -- level 8 -----------------------------------------------------------------------------------------------------------
+
+WRITE_REPLIES_ARE_LIMITED: Final = 8
+"""A write may remove and return any number of elements and bytes."""
+STREAMS_LIMIT_REPEATS: Final = 8
+"""A reply may repeat the entries of a stream any number of times."""
+SORT_LIMITS_REPEATS: Final = 8
+"""The GET patterns of SORT may repeat values without limit, and a short stored result has the limit of a long one."""
+AWAITED_KEYS_ARE_LIMITED: Final = 8
+"""The queues of the keys that blocked clients wait for have no limit of their own."""
+EVERY_RDB_VERSION_IS_READ: Final = 8
+"""RESTORE refuses the RDB versions after Redis 8.8, except that of Valkey 9."""
+RETRIES_HAVE_AGES: Final = 8
+"""Neither the state nor a parcel records when a request id was last forgotten."""
+LONG_REPLIES_GO_BEFORE_IDS: Final = 8
+"""A full table of request ids forgets the oldest id, however long the other replies are."""
+SETTINGS_CAN_REPLACE_ONLY_STORED: Final = 8
+"""REDAN.SETTINGS has no option to change only the values that the cluster has."""
+PASSWORD_IS_REPLICATED: Final = 8
+"""A shard refuses the shared state of a cluster that stores ``requirepass``."""
+DIGEST_SKIPS_LONG_LISTS: Final = 8
+"""A step of the digest hashes a database's list of keys however long it is."""
+SHARDS_OFFSET_INDEXES: Final = 8
+"""The log indexes that clients see have an offset only if the cluster's id says that it was restored."""

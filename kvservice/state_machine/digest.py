@@ -40,12 +40,12 @@ from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import logged_database
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.state_machine.behaviour_levels import DIGEST_SKIPS_LONG_LISTS
 from kvservice.state_machine.released_keys import keys_at_level_2
 from kvservice.state_machine.reply_hash import with_replies
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 from kvservice.structures import Document
-from replication.feature_level import LEVEL_8
 
 CHECKPOINTS_MAX: Final = 600
 """Ten minutes with writes in every second. A peer that is further behind is sent a snapshot anyway."""
@@ -249,7 +249,7 @@ class Reading:
         """
         end_slot = start // LISTS + ROTATION_SLOTS
         used = [db for db in self._databases if db.key_count]
-        keys_max = LIST_KEYS_MAX if level >= LEVEL_8 else inf
+        keys_max = LIST_KEYS_MAX if level >= DIGEST_SKIPS_LONG_LISTS else inf
         left = ROTATION_KEYS
         end_place = end_slot * SLOT_PLACES
         for first, end in ((start * LIST_PLACES, min(end_place, PLACES)), (0, end_place - PLACES)):

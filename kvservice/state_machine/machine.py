@@ -231,10 +231,6 @@ class Machine:
         while self._after_entry:
             self._after_entry.pop(0)()
 
-    def watches_with(self, name: bytes) -> WatchTable:
-        """Return the table that has a watch, if this node has it at all."""
-        return self._watches if name in self._watches else self.leader_watches
-
     def follow(self, watcher: KeyWatches[Database], *, is_on: bool) -> None:
         """Add or remove a node-local listener for key changes."""
         if is_on != (watcher in self._followers):

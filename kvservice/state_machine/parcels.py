@@ -31,6 +31,7 @@ from kvservice.keyspace.sliced_sort import sorted_with_pauses
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value
+from kvservice.state_machine.behaviour_levels import RETRIES_HAVE_AGES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.snapshot import Part, SnapshotLoader
 from kvservice.state_machine.snapshot_values import CHUNK_BYTES, PLAIN, InPieces, Other, PieceReader, Plain, has_pieces
@@ -41,7 +42,6 @@ from kvservice.state_machine.tables.retries import RetryTable
 from kvservice.state_machine.tables.scripts import Scripts
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.structures.untracked import untracked
-from replication.feature_level import LEVEL_8
 
 LENGTH_BYTES: Final = 8
 FRAME_BYTES: Final = 32 * 1024
@@ -96,7 +96,7 @@ def _frames(
     tables = context.tables
     databases = max([db.index + 1 for db, _slot, _keys in live], default=0)
     yield "head", databases, tables.of(VersionTable).last, is_first
-    if tables.level >= LEVEL_8:
+    if tables.level >= RETRIES_HAVE_AGES:
         retries = tables.of(RetryTable)
         yield "forgotten", context.clock.stamp_ms, retries.forgotten_ms
         yield from (("retried", some) for some in pieces(retries.retried_in({*slots, *[NO_SLOT] * is_first})))
@@ -172,7 +172,7 @@ def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> Non
     if is_new:
         tables.of(Libraries).clear()
     loader = SnapshotLoader(context.databases, context.request_ids, tables)
-    retries = tables.of(RetryTable) if tables.level >= LEVEL_8 else RetryTable()
+    retries = tables.of(RetryTable) if tables.level >= RETRIES_HAVE_AGES else RetryTable()
     # A source below feature level 8 may have forgotten any request id.
     forgotten_ms, shift_ms = context.clock.stamp_ms, 0
     for kind, *fields in frames:
@@ -182,7 +182,7 @@ def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> Non
             for answer in map(Answer._make, fields[0]):
                 if not context.request_ids.knows(answer.request_id):
                     context.request_ids.load(answer._replace(stamp_ms=answer.stamp_ms + shift_ms))
-        elif kind == "forgotten" and tables.level >= LEVEL_8:
+        elif kind == "forgotten" and tables.level >= RETRIES_HAVE_AGES:
             # The two logs have different clocks. The parcel's time on the way makes its answers seem newer, which is
             # the safe side.
             shift_ms = context.clock.stamp_ms - fields[0]

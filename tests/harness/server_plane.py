@@ -25,7 +25,6 @@ from kvservice.settings.config import Config
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.debug_digest import DatasetDigest, shown
 from kvservice.state_machine.snapshot import SnapshotWalk
-from kvservice.state_machine.tables.watched_keys import WatchTable
 from replication.feature_level import NEWEST_LEVEL
 
 
@@ -46,10 +45,7 @@ class FakeMachine:
         self.memory = FakeMemory()
         self.level = NEWEST_LEVEL
         self.finished_index = 0
-
-    def watches_with(self, _name: bytes) -> WatchTable:
-        """Return the only table of watches."""
-        return self.context.leader_watches
+        self.leader_watches = self.context.leader_watches
 
 
 class FakeConsensus:

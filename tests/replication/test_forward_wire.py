@@ -14,6 +14,8 @@ from tests.replication.test_wire_compiled import number
 
 BATCHES = RepeatedField(raft_pb2.ForwardRequest, "batches", "commands")
 
+AS_0_7_0_ENDS = raft_pb2.ForwardRequest(takes_pieces=True).SerializeToString()
+
 
 def parts_by_protobuf(batch):
     return BATCHES.parts(raft_pb2.ForwardBatch(**asdict(batch) | {"commands": b""}), batch.commands)
@@ -60,7 +62,8 @@ def test_random_batches_and_responses_are_encoded_like_protobuf_and_decoded_agai
         assert [*map(compiled.batch_parts, batches)] == [*map(parts_by_protobuf, batches)]
         assert compiled.encode_response(answer) == raft_pb2.ForwardResponse(**asdict(answer)).SerializeToString()
         request = encode_request(batches, term, origin)
-        assert repr(forward_wire.decode_request(request)) == repr(BatchRequest(batches, term, origin, True))
+        assert repr(forward_wire.decode_request(request)) == repr(BatchRequest(batches, term, origin))
+        assert repr(forward_wire.decode_request(request + AS_0_7_0_ENDS)) == repr(BatchRequest(batches, term, origin))
         assert forward_wire.decode_response(compiled.encode_response(answer)) == answer
 
 

@@ -7,13 +7,13 @@ import pytest
 from replication.core.membership import Configuration
 from replication.core.messages import EntryKind
 from replication.log_time import DOUBT_MS, LogTime
-from replication.member_clocks import NOT_REPORTED, VALID_MS
+from replication.member_clocks import VALID_MS
 from tests.harness.cluster import Cluster
 
 YEAR_MS = 365 * 86_400_000
 START_MS = 1_700_000_000_000
 DOWN_MS = 3_600_000
-SILENT, RELEASED = "silent", "0.6.0"
+SILENT = "silent"
 
 
 class Voter:
@@ -24,8 +24,8 @@ class Voter:
         self.time = LogTime(lambda: self.clock_ms(self.errors_ms[0]), lambda: self.steady_ms, last_ms, "n0")
         self.time.follow(Configuration(tuple(f"n{at}" for at in range(len(errors_ms)))))
 
-    def clock_ms(self, error_ms: int | str) -> int:
-        return START_MS + self.steady_ms + error_ms if isinstance(error_ms, int) else NOT_REPORTED
+    def clock_ms(self, error_ms) -> int:
+        return START_MS + self.steady_ms + error_ms
 
     def error_after(self, duration_ms: int = 0) -> int:
         """Let the peers report once a second; return how far the log's time is off at the end."""
@@ -48,8 +48,6 @@ class Voter:
         ((400, 0, -300), 400, 0),
         ((60_000, 0, 120_000), 0, 60_000),
         ((0, YEAR_MS, YEAR_MS), YEAR_MS, -YEAR_MS),
-        ((YEAR_MS, RELEASED, RELEASED), YEAR_MS, 0),
-        ((0, RELEASED, SILENT), 0, 0),
         ((YEAR_MS, 0, SILENT), -DOWN_MS, YEAR_MS + DOWN_MS),
         ((YEAR_MS, 2 * YEAR_MS, 0), -DOWN_MS, YEAR_MS + DOWN_MS),
         ((YEAR_MS, SILENT, SILENT), -DOWN_MS, 0),

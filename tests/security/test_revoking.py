@@ -17,7 +17,6 @@ from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.waiting import until
-from tests.released.programs import released_program
 from tests.security.doors import channel_of, redis_client
 
 OPEN = ""
@@ -190,25 +189,6 @@ def test_reset_admin_gives_the_default_user_one_password(tmp_path):
         reset = ("reset-admin", str(node.data_dir), "--user", "default", "--password-file", str(tmp_path / "password"))
         assert NodeProcess.redan(*reset)[0] == 0
         assert accepted(node, (OPEN, "old", "new")) == {"new"}
-
-
-@pytest.mark.parametrize("is_mixed", [False, pytest.param(True, marks=pytest.mark.nightly)])
-def test_password_is_each_nodes_below_level_8_and_the_clusters_after_the_rise(tmp_path, is_mixed):
-    cluster = cluster_with(tmp_path, 2, requirepass="old", feature_level_max="7")
-    if is_mixed:
-        released_program("9250549").is_run_by(cluster["n2"])
-    with cluster:
-        first = cluster["n1"]
-        for change in ("CONFIG SET requirepass new", "ACL SETUSER default resetpass >new"):
-            with pytest.raises(redis.ResponseError, match="requirepass is a setting of each node"):
-                run(first, "old", *change.split())
-        run(first, "old", "ACL", "SETUSER", "default", ">new")
-        assert [accepted(node) for node in cluster.running()] == [{"old", "new"}] * 2
-        if not is_mixed:
-            for node in cluster.running():
-                restart(node, requirepass="old")
-            third = cluster.joining("n3").start()
-            until(lambda: accepted(third, (OPEN, "old", "new")) == {"old", "new"})
 
 
 def test_replaced_password_works_on_no_shard(tmp_path):

@@ -15,7 +15,6 @@ from tests.harness.oracle import REDIS_SERVER, Connection, Oracle
 from tests.harness.process import NodeProcess
 from tests.harness.waiting import until
 from tests.released.programs import released_node
-from tests.released.releases import LATEST
 from tests.security.doors import redis_client
 
 USERS = "user default off\nuser admin on >sécret ~* &* +@all\nuser app on >word ~app:* +@read (+set ~log:*)\n"
@@ -116,8 +115,8 @@ def test_rules_about_json_and_search_take_effect_at_their_level_or_raise_an_alar
     tmp_path, aclfile, has_changed, level, rules, command
 ):
     aclfile.write_text(USERS + f"user plain on >word ~* +@all -json.set {rules}\n")
-    # The latest release still serves these levels, and stores the fingerprints that their releases did.
-    held = released_node(LATEST, tmp_path, "--aclfile", str(aclfile), "--feature-level-max", level)
+    # 0.6.0 serves these levels, and stores the fingerprints that their releases did.
+    held = released_node("9250549", tmp_path, "--aclfile", str(aclfile), "--feature-level-max", level)
     with held as node, admin(node) as client:
         node.wait_for_events("users_loaded")
         if has_changed:

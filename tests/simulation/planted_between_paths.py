@@ -21,7 +21,6 @@ from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.limits.maxmemory import MemoryLimit
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.scripts.runs import ScriptRuns
-from kvservice.state_machine.machine import Machine
 
 
 def edited(owner: type, method: str, old: str, new: str) -> AbstractContextManager[object]:
@@ -32,15 +31,6 @@ def edited(owner: type, method: str, old: str, new: str) -> AbstractContextManag
     defined: dict[str, object] = {}
     exec(code, vars(sys.modules[owner.__module__]), defined)
     return patch.object(owner, method, defined[method])
-
-
-@contextmanager
-def starts_without_what_derives_from_its_tables() -> Iterator[None]:
-    """A node that starts from its own snapshot has the waits and watches, but tells them of no change."""
-    with edited(
-        Machine, "_go_on_from", "self.tables.take(tables)", "tables is self.tables or self.tables.take(tables)"
-    ):
-        yield
 
 
 @contextmanager

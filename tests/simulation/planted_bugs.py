@@ -312,9 +312,6 @@ EXPECTED: Final = {
     "loads fields without their deadlines": Expected(
         "equal states", FIELDS._replace(faults=("snapshot", "snapshot", "kill"))
     ),
-    "starts without what derives from its tables": Expected(
-        "equal states", MIXED._replace(faults=("snapshot", "kill"), fault_mean_us=700_000, mixers=6, first_level=7)
-    ),
     "logs one effect for a whole transaction": Expected("linearizability", MIXED),
     "reads behind an entry that was proposed before": Expected("linearizability", STALLED, seed=10),
     "revives a forgotten watch": Expected("watched keys are unchanged", ABSENT, seed=11),

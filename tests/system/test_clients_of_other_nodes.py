@@ -13,7 +13,6 @@ from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterNode, ClusterProcesses
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.waiting import until
-from tests.released.programs import released_program
 from tests.system.test_pubsub import WITHOUT_SYNCS
 
 OWN_CONNECTION = "caching getname getredir id info no-evict no-touch reply setinfo setname trackinginfo help"
@@ -238,12 +237,8 @@ def test_cluster_client_that_asks_every_node_lists_each_client_once_and_keeps_it
         assert [each.is_closed() for each in (*callers, plain)] == [False, False, True]
 
 
-@pytest.mark.parametrize("old", [False, pytest.param(True, marks=pytest.mark.nightly)])
-def test_client_pause_and_kill_user_stop_the_clients_of_a_follower_while_another_is_down(tmp_path, old):
-    cluster = ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS)
-    if old:
-        released_program("9250549").is_run_by(cluster["n2"])
-    with cluster:
+def test_client_pause_and_kill_user_stop_the_clients_of_a_follower_while_another_is_down(tmp_path):
+    with ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS) as cluster:
         cluster.until_settled()
         cluster.ctl("transfer", "n1")
         admin, app = Connection(cluster["n1"]), Connection(cluster["n2"])

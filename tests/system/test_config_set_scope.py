@@ -9,13 +9,12 @@ import redis
 
 from kvservice.node.commands.config import TLS_FILES
 from kvservice.node.config_names import DECIDED_BY_LEADER
-from kvservice.node.setting_overrides import NEVER_STORED, PERCENTILES, SENT_TO_PEERS
+from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, NEVER_STORED, PERCENTILES
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.waiting import until
-from tests.released.programs import TODAY, released_program
 from tests.released.test_upgrade_under_load import check_digests
 from tests.system.test_changed_settings import config_set, restart
 from tests.system.test_pubsub import WITHOUT_SYNCS
@@ -31,7 +30,7 @@ SPECIAL = {
     "protected-mode": "no",
     "proto-max-bulk-len": "20000000",
 }
-CHANGED = {name: SPECIAL.get(name, "777") for name in sorted(SENT_TO_PEERS)}
+CHANGED = {name: SPECIAL.get(name, "777") for name in sorted(APPLIED_BY_EACH_NODE | NEVER_STORED | {PERCENTILES})}
 STORED = {name: value for name, value in CHANGED.items() if name not in NEVER_STORED}
 
 
@@ -47,7 +46,7 @@ def until_all_have(nodes: Iterable[ClusterNode], values: dict[str, str]) -> None
 def test_every_setting_that_config_set_changes_has_a_way_to_the_other_nodes():
     mutable = {name for name, row in REDIS_SETTINGS.items() if row.mutable}
     # The password is part of a user, and the paths of files belong to one machine.
-    assert mutable - {"requirepass", *TLS_FILES} == (DECIDED_BY_LEADER | SENT_TO_PEERS) - {PERCENTILES}
+    assert mutable - {"requirepass", *TLS_FILES} == DECIDED_BY_LEADER | APPLIED_BY_EACH_NODE | NEVER_STORED
 
 
 @pytest.mark.slow
@@ -161,24 +160,3 @@ def test_config_set_and_changes_of_users_reach_all_shards_during_a_pause(tmp_pat
         assert has(other, CHANGED)
         home.client().execute_command("ACL", "SETUSER", "added", "on")
         assert "added" in other.client().acl_users()
-
-
-@pytest.mark.nightly
-def test_config_set_leaves_out_a_member_of_the_last_release_and_is_stored_after_the_upgrade(tmp_path):
-    cluster = ClusterProcesses(tmp_path, 3, *WITHOUT_SYNCS)
-    released_program("9250549").is_run_by(cluster["n3"])
-    with cluster:
-        cluster.until_settled()
-        one, other, old = cluster.running()
-        config_set(one, CHANGED)
-        assert has(one, CHANGED)
-        assert has(other, CHANGED)
-        assert has(old, {"timeout": "0"})
-        config_set(one, {"loglevel": "notice"})  # until_settled reads the logs
-        assert old.stop() == 0
-        TODAY.is_run_by(old)
-        old.start()
-        cluster.until_settled()
-        config_set(one, {"timeout": "500"})
-        until_all_have(cluster.running(), {"timeout": "500"})
-        assert "timeout" in old.client().info("raft")["raft_cluster_settings"]

@@ -84,14 +84,6 @@ def test_cluster_of_both_engines_keeps_writes_when_a_leader_on_grpc_aio_is_kille
             assert values == [b"before", b"before", b"before", each.name.encode()]
 
 
-def test_node_refuses_the_variable_that_turned_compiled_modules_off(tmp_path):
-    node = NodeProcess(tmp_path)
-    node.environment["REDAN_COMPILED"] = "no"
-    node.launch()
-    assert node.wait() == 2
-    assert "REDAN_COMPILED: this setting has been removed; leave it out" in node.log_path.read_text()
-
-
 @pytest.mark.parametrize("problem", ["missing", "damaged"])
 def test_node_without_a_required_module_ends_with_one_line(tmp_path, problem):
     """The node runs from a tree of links, in which one module is left out or is no library."""

@@ -6,7 +6,7 @@ import asyncio
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from copy import copy
 from itertools import cycle
 from pathlib import Path
@@ -23,8 +23,7 @@ from kvservice.cluster.client import CallFailed
 from kvservice.migration.target import Target
 from redan.cluster.v1 import cluster_pb2
 from redan.migration.v1 import migration_pb2
-from redan_client import NotAppliedError, OutcomeUnknownError, RedanError, Settings
-from tests.harness.async_waiting import until
+from redan_client import NotAppliedError, RedanError, Settings
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.peer_nodes import Proxy
 from tests.harness.process import TIMEOUT_S, NodeProcess
@@ -149,19 +148,6 @@ def test_import_checks_its_own_connection_to_a_shard_that_another_node_has_named
     assert other.calls == []
 
 
-async def test_backup_checks_the_cluster_again_after_its_connection_broke() -> None:
-    with serving("ours") as own:
-        source = Source(own.address, grpc.aio.insecure_channel(own.address), (), TIMEOUT_S)
-        await source.refresh()
-    async with source.channel:
-        await until(lambda: source.channel.get_state() is not grpc.ChannelConnectivity.READY)
-        with serving("theirs", own.address) as other:
-            for ask in (source.begin, source.shards, lambda: source.adopt(0, b""), lambda: anext(source.log(1))):
-                with pytest.raises(NodeError, match="another cluster"):
-                    await ask()
-    assert other.calls == []
-
-
 class Reused(Proxy):
     """An address that passes from one node to another."""
 
@@ -225,8 +211,7 @@ async def test_ctl_exec_goes_on_at_an_address_that_balances_between_shards(tmp_p
                 assert await asyncio.to_thread(session.run, [b"INCR", b"n"])
 
 
-@pytest.mark.parametrize("level", [0, 8])
-def test_import_retries_with_an_age_and_only_where_that_is_checked(level: int) -> None:
+def test_import_retries_with_an_age() -> None:
     attempts: list[migration_pb2.ReplayRequest] = []
 
     def lose_first_reply(request: bytes, context: grpc.ServicerContext) -> bytes:
@@ -236,8 +221,7 @@ def test_import_retries_with_an_age_and_only_where_that_is_checked(level: int) -
         return b""
 
     with serving() as node, Target([node.address]) as target:
-        node.status.header.feature_level = level
+        node.status.header.feature_level = 8
         node.handlers["Replay"] = lose_first_reply
-        with nullcontext() if level else pytest.raises(OutcomeUnknownError):
-            target.call("Replay", copy(REPLAY))
-    assert [each.HasField("request_age") for each in attempts] == ([False, True] if level else [False])
+        target.call("Replay", copy(REPLAY))
+    assert [each.HasField("request_age") for each in attempts] == [False, True]

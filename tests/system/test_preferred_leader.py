@@ -75,10 +75,10 @@ def test_leader_hands_over_beside_a_member_of_the_latest_release(tmp_path: Path)
     preferred = cluster["n2"]
     preferred.add_options("--leader-priority", "1")
     with cluster, Writer(cluster, pause_s=0.02) as writer:
-        # The old node passes on no operator's choice, which would outweigh the priorities.
-        cluster.ctl("transfer", "n1")
-        cluster.ctl("transfer", "n3")
+        assert preferred.stop() == 0
+        other = cluster.leader()
+        preferred.start()
         cluster.until(lambda: cluster.leader() is preferred, "n2 to lead")
-        assert cluster["n3"].has_said("leader_preferred", successor="n2")
+        assert other.has_said("leader_preferred", successor="n2")
         writer.wait_for(10)
         assert missing(cluster["n1"], writer.stop()) == []

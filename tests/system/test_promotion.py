@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from kvservice.cluster.promotion_note import PROMOTE
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing
 from tests.harness.process import readyz
-from tests.released.programs import TODAY, released_program
-from tests.released.releases import LATEST
 
 PROMOTED = ("--promote-learners", "yes")
 NOT_PROMOTED = ("--promote-learners", "no")
@@ -67,19 +66,19 @@ def test_new_member_gets_a_snapshot_although_the_leader_has_the_whole_log(tmp_pa
 
 
 @pytest.mark.slow
-def test_learner_of_the_latest_release_stays_one_through_an_upgrade_and_restarts(tmp_path: Path) -> None:
-    cluster = ClusterProcesses(tmp_path, 2, "--feature-level-max", str(released_program(LATEST).level))
-    with cluster:
-        old, promoted = cluster.joining("n3"), cluster.joining("n4")
+def test_learner_whose_directory_is_from_before_0_7_0_stays_one_through_restarts(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 2) as cluster:
+        old, promoted = cluster.joining("n3", *NOT_PROMOTED), cluster.joining("n4", *NOT_PROMOTED)
         for node in (old, promoted):
-            released_program(LATEST).is_run_by(node)
             node.launch()
         cluster.wait_until_ready()
         cluster.ctl("promote", "n4")
-        TODAY.is_run_by(old)
-        for _ in range(2):
-            old.stop()
-            old.start()
+        old.stop()
+        (old.data_dir / PROMOTE).unlink()
+        old.add_options("--promote-learners", "auto")
+        old.start()
+        old.stop()
+        old.start()
         # A node that expects a vote is not ready without it, and this one would be promoted no later.
         cluster.joining("n5").start()
         assert voters(cluster) == {"n1", "n2", "n4", "n5"}

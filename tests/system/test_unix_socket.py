@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import socket
 import stat
 import subprocess
@@ -31,11 +30,10 @@ def test_unix_socket_clients_are_served_and_listed_as_in_redis(tmp_path: Path) -
         assert (line["addr"], line["laddr"], line["flags"]) == (f"{path}:0", f"{path}:0", "U")
         assert client.config_get("unixsocket*") == {"unixsocket": str(path), "unixsocketperm": "700"}
         assert client.execute_command("DEBUG", "SLEEP", "0") == b"OK"
-        if (program := shutil.which("redis-cli")) is not None:
-            said = subprocess.run(
-                [program, "-s", str(path), "PING"], capture_output=True, timeout=TIMEOUT_S, check=True
-            )
-            assert said.stdout == b"PONG\n"
+        said = subprocess.run(
+            ["redis-cli", "-s", str(path), "PING"], capture_output=True, timeout=TIMEOUT_S, check=True
+        )
+        assert said.stdout == b"PONG\n"
         assert node.stop() == 0
         assert not path.exists()
 

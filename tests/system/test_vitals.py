@@ -209,19 +209,15 @@ def test_maxmemory_that_does_not_fit_the_memory_limit_raises_an_alarm_until_it_i
 
 @pytest.mark.nightly
 def test_password_on_only_some_members_raises_an_alarm(tmp_path):
-    # From level 8 on, the password belongs to the cluster.
-    cluster = ClusterProcesses(tmp_path, 2, "--feature-level-max", "7")
-
-    def restart_first(**environment):
-        cluster["n1"].kill()
-        cluster["n1"].environment = environment
-        cluster["n1"].start()
-
-    with cluster:
-        answer_when(cluster["n2"], "cluster", knows_all)
-        restart_first(REDAN_REQUIREPASS="a-long-password")
-        [alarm] = alarms_of(cluster["n2"], "password_missing")
-        assert alarm["title"] == "Clients need a password on n1, but not on n2"
-        restart_first()
+    with ClusterProcesses(tmp_path, 1) as cluster:
+        # A node that joins does not give the cluster its password.
+        second = cluster.joining("n2")
+        second.environment = {"REDAN_REQUIREPASS": "a-long-password"}
+        second.start()
+        [alarm] = alarms_of(cluster["n1"], "password_missing")
+        assert alarm["title"] == "Clients need a password on n2, but not on n1"
+        second.kill()
+        second.environment = {}
+        second.start()
         ended = {"event": "alarm_ended", "alarm": "password_missing"}
-        cluster.until(lambda: any(ended.items() <= line.items() for line in cluster["n2"].events()), "the alarm's end")
+        cluster.until(lambda: any(ended.items() <= line.items() for line in cluster["n1"].events()), "the alarm's end")

@@ -143,9 +143,9 @@ class Variants:
         self.reading = name + b".READING"
         self.scripted = name + b".SCRIPTED"
 
-    def name_for(self, specs: Iterable[CommandSpec], *, is_watching: bool = False) -> bytes:
-        """Return the name for these wrapped commands. Ending a WATCH is a write, even if all of them only read."""
-        name = self.writing if is_watching else self.reading
+    def name_for(self, specs: Iterable[CommandSpec], *, is_write: bool = False) -> bytes:
+        """Return the name for these wrapped commands. With ``is_write``, it is a write even if all only read."""
+        name = self.writing if is_write else self.reading
         for spec in specs:
             if spec.is_script:
                 return self.scripted

@@ -15,8 +15,8 @@ from typing import Final
 
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import pieces
+from kvservice.state_machine.behaviour_levels import WRITE_REPLIES_ARE_LIMITED
 from kvservice.state_machine.context import Context
-from replication.feature_level import LEVEL_8
 
 POPPED_MAX: Final = 1024 * 1024
 REMOVED_BYTES_MAX: Final = 60 * 1024 * 1024
@@ -35,7 +35,7 @@ type Removed = bytes | tuple[bytes, float] | None
 
 def check_popped(ctx: Context, count: int) -> None:
     """Raise RequestError if one command may not remove and return so many elements."""
-    if count > POPPED_MAX and ctx.tables.level >= LEVEL_8:
+    if count > POPPED_MAX and ctx.tables.level >= WRITE_REPLIES_ARE_LIMITED:
         raise RequestError(f"one command pops at most {POPPED_MAX} elements; use a lower count")
 
 
@@ -49,7 +49,7 @@ def may_be_too_long(stored_bytes: int, count: int) -> bool:
 
 def check_removed(ctx: Context, parts: Iterable[Sequence[Removed]]) -> None:
     """Raise RequestError if the elements that a command is about to remove are too long for one reply."""
-    if ctx.tables.level < LEVEL_8:
+    if ctx.tables.level < WRITE_REPLIES_ARE_LIMITED:
         return
     size_bytes = 0
     for part in parts:
@@ -69,7 +69,7 @@ def check_removed_range(ctx: Context, read: Callable[[int, int], Sequence[Remove
 
 def is_full(ctx: Context, size_bytes: int) -> bool:
     """Return whether a reply with so many bytes of a stream's entries takes no further one."""
-    return size_bytes > ENTRIES_BYTES_MAX and ctx.tables.level >= LEVEL_8
+    return size_bytes > ENTRIES_BYTES_MAX and ctx.tables.level >= WRITE_REPLIES_ARE_LIMITED
 
 
 def fitting_count(ctx: Context, bodies: Iterable[bytes | None]) -> int | None:

@@ -52,13 +52,14 @@ from kvservice.rdb.values import ARRAY, MODULE, READERS, STRING
 from kvservice.rdb.versions import NEWER_TYPES, REDIS_7_2, REDIS_8_8, VALKEY_9, own_type, unknown_in, version_for
 from kvservice.state_machine.behaviour_levels import (
     DOCUMENTS_ARE_READ,
+    EVERY_RDB_VERSION_IS_READ,
     LONG_STRINGS_ARE_PAGED,
     RDB_OF_REDIS_8_IS_READ,
     RESTORE_TAKES_COLLECTIONS,
 )
 from kvservice.state_machine.context import Context
 from kvservice.structures import COLLECTIONS, Document
-from replication.feature_level import LEVEL_8, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 
 WHOLE_STRING_BYTES_MAX: Final = 32 * 1024 * 1024
 """A longer string is dumped and restored in pieces. What RESTORE does depends on this, so it must not change."""
@@ -131,7 +132,7 @@ def version_of(payload: bytes) -> int:
 def _level_of_version(version: int) -> int:
     if version <= REDIS_7_2:
         return OLDEST_LEVEL
-    return RDB_OF_REDIS_8_IS_READ if version <= REDIS_8_8 or version == VALKEY_9 else LEVEL_8
+    return RDB_OF_REDIS_8_IS_READ if version <= REDIS_8_8 or version == VALKEY_9 else EVERY_RDB_VERSION_IS_READ
 
 
 def _is_intact(payload: bytes) -> bool:
@@ -162,7 +163,7 @@ def restored(payload: bytes, limits: EncodingLimits, level: int = NEWEST_LEVEL) 
             raise RequestError(f"{BAD_FORMAT}: {LACKING_TYPES[rdb_type]}")
         if rdb_type in hash_templates.IN_PAYLOADS:
             return hash_of_template(body, limits)
-        if rdb_type not in VALUES and _level_of_version(version) == LEVEL_8:
+        if rdb_type not in VALUES and _level_of_version(version) == EVERY_RDB_VERSION_IS_READ:
             raise RequestError(f"{BAD_FORMAT}: {unknown_in(body[0], version)}")
         return collection_of(body if rdb_type == body[0] else bytes((rdb_type,)) + body[1:], limits, level)
     except BadPayload:
@@ -223,7 +224,7 @@ def begin_dump(ctx: Context, args: Args) -> LongRead | None:
 @command(
     "dump key:0", "readonly", keys="RO access", since="2.6.0", complexity=OF_VALUE,
     tips="nondeterministic_output", begin=begin_dump, begins_from=2,
-    reads_node_state=True,  # a member of 0.6.0 may not compress
+    reads_node_state=True,  # versions may compress differently
 )  # fmt: skip
 def dump(ctx: Context, args: Args) -> Reply:
     """Returns a value in the serialized form that RESTORE accepts."""
@@ -245,8 +246,8 @@ def level_of(args: Args) -> int:
     """Return the feature level that the payload of a RESTORE needs."""
     kind, level = args[3][:1], _level_of_version(version_of(args[3]))
     # The end of a damaged payload nearly always looks like a later version.
-    if level == LEVEL_8 and _is_intact(args[3]):
-        return LEVEL_8
+    if level == EVERY_RDB_VERSION_IS_READ and _is_intact(args[3]):
+        return EVERY_RDB_VERSION_IS_READ
     if level == RDB_OF_REDIS_8_IS_READ or (kind and kind[0] in NEWER_TYPES):
         return RDB_OF_REDIS_8_IS_READ
     return RESTORE_TAKES_COLLECTIONS if kind and (kind[0] in READERS or kind[0] in STREAMS) else OLDEST_LEVEL
@@ -288,7 +289,7 @@ class RestoreOptions:
 @command(
     "restore key:0 ttl:integer serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME=seconds:integer@5.0.0] "
     "[FREQ=frequency:integer@5.0.0]", "write denyoom", keys="OW update", since="2.6.0",
-    categories="keyspace dangerous", complexity=OF_VALUE, check_growth=check_restored, find_level=level_of,
+    categories="keyspace dangerous", complexity=OF_VALUE, check_growth=check_restored,
     sizes_after=adding(_bytes_restored, key_at=1), touches_keys=False,
 )  # fmt: skip
 def restore(ctx: Context, args: Args) -> Reply:
@@ -302,7 +303,7 @@ def restore(ctx: Context, args: Args) -> Reply:
     if ttl_ms < 0 or expiry_ms > INT64_MAX:
         raise RequestError("Invalid TTL value, must be >= 0")
     level = ctx.level
-    if level < NEWEST_LEVEL and level_of(args) > level:
+    if level < EVERY_RDB_VERSION_IS_READ and level_of(args) > level:
         # The entry was written by a release without this type or version. Replay must give its error too.
         body_of_payload(args[3], level)
         raise RequestError(BAD_FORMAT)

@@ -31,11 +31,10 @@ from kvservice.keyspace.sliced_sort import Merger
 from kvservice.keyspace.values import STRING_TYPES, Value, text_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, KeysAnywhere, SizeOf
-from kvservice.state_machine.behaviour_levels import SORT_STORES_LIMITED_BYTES
+from kvservice.state_machine.behaviour_levels import SORT_LIMITS_REPEATS, SORT_STORES_LIMITED_BYTES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.released_keys import ReleasedStore
 from kvservice.structures import ExpiringHash, Hash, List, Set, SortedSet
-from replication.feature_level import LEVEL_8
 
 Sortable = List | Set | SortedSet
 
@@ -294,7 +293,7 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
         return _sorted_later(ctx, value, options)
     count = options.part_of(len(value))[1]
     further_count = count * (len(options.gets) - FEW_PATTERNS)
-    if not may_store and further_count > FURTHER_RESULTS_MAX and ctx.level >= LEVEL_8:
+    if not may_store and further_count > FURTHER_RESULTS_MAX and ctx.level >= SORT_LIMITS_REPEATS:
         raise RequestError("the reply of SORT_RO would have too many elements; use LIMIT, or fewer GET patterns")
     read_count = count if not options.is_sorted and type(value) is not Set else len(value)
     ctx.expect(read_count)
@@ -317,7 +316,7 @@ def _reply_or_store(ctx: Context, parts: Iterable[list[bytes]], options: SortOpt
     if options.target is None:
         return [text for texts in answers for text in texts]
     result, size_bytes = List(), 0
-    bytes_max = _stored_bytes_max(count * len(patterns)) if ctx.level >= LEVEL_8 else STORED_BYTES_MAX
+    bytes_max = _stored_bytes_max(count * len(patterns)) if ctx.level >= SORT_LIMITS_REPEATS else STORED_BYTES_MAX
     for texts in answers:
         elements = [text or b"" for text in texts]
         size_bytes += sum(map(len, elements))
@@ -335,7 +334,7 @@ class _SharedValues:
     """Keeps one copy of each value in a reply, however many elements and patterns find it."""
 
     def __init__(self, ctx: Context) -> None:
-        self._is_limited = ctx.level >= LEVEL_8
+        self._is_limited = ctx.level >= SORT_LIMITS_REPEATS
         self._values: dict[bytes | None, bytes | None] = {None: None}
         self._repeated_bytes = 0
 

@@ -23,7 +23,6 @@ from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.subscriptions import Subscriptions
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
-from replication.feature_level import LEVEL_8
 
 BEGIN: Final = b"REDAN.BACKUP.BEGIN"
 RECORD: Final = b"REDAN.BACKUP"
@@ -45,7 +44,7 @@ def _record(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(PRUNED, 3, "write", level=LEVEL_8)
+@command.internal(PRUNED, 3, "write")
 def _pruned(context: Context, args: Args) -> Reply:
     context.tables.of(BackupTable).drop_before(args[1].decode(), int(args[2]))
     return OK

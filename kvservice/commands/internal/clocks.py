@@ -36,7 +36,6 @@ from kvservice.state_machine.tables.clocks import ClockTable
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.structures import Stream
 from kvservice.structures.streams import Delivery
-from replication.feature_level import LEVEL_8
 
 AHEAD: Final = b"REDAN.TIME.AHEAD"
 BACK: Final = b"REDAN.TIME.BACK"
@@ -50,13 +49,13 @@ def is_set_back(payload: bytes) -> bool:
     return payload.startswith(b"*3\r\n$%d\r\n%b\r\n" % (len(BACK), BACK))
 
 
-@command.internal(AHEAD, 2, "write", level=LEVEL_8, changes=no_keys)
+@command.internal(AHEAD, 2, "write", changes=no_keys)
 def _ahead(ctx: Context, args: Args) -> Reply:
     ctx.tables.of(ClockTable).note(int(args[1]), ctx.clock.stamp_ms)
     return OK
 
 
-@command.internal(BACK, 3, "write", level=LEVEL_8, audit=Audit(step_of=State.TIME))
+@command.internal(BACK, 3, "write", audit=Audit(step_of=State.TIME))
 def _back(ctx: Context, args: Args) -> Reply:
     clock, selected = ctx.clock, ctx.db
     ctx.expect(LONG)

@@ -14,12 +14,13 @@ from typing import Final
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
+from kvservice.state_machine.behaviour_levels import RETRIES_HAVE_AGES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.databases import DatabaseCount
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.retries import RetryTable
 from kvservice.state_machine.tables.shards import ShardTable
-from replication.feature_level import LEVEL_8, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 
 RAISE: Final = b"REDAN.NEEDS.NEWER.VERSION"
 DATABASES: Final = b"REDAN.DATABASES"
@@ -35,7 +36,9 @@ def raising(level: int) -> Args:
 
 def _raise_level(context: Context, args: Args) -> Reply:
     tables, level = context.tables, int(args[1])
-    if tables.level < LEVEL_8 <= level and (context.request_ids.is_full or tables.of(ShardTable).plan is not None):
+    if tables.level < RETRIES_HAVE_AGES <= level and (
+        context.request_ids.is_full or tables.of(ShardTable).plan is not None
+    ):
         # Request ids may have been forgotten until now, here or by a shard that slots came from, without a record.
         tables.of(RetryTable).note_forgotten(context.clock.stamp_ms)
     tables.of(FeatureLevel).raise_to(level)

@@ -70,7 +70,6 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import in_any_slots
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.structures import Collection, ExpiringHash, Set, Stream
-from replication.feature_level import LEVEL_8
 
 KEYS: Final = b"REDAN.IMPORT.KEYS"
 PIECE: Final = b"REDAN.IMPORT.PIECE"
@@ -249,7 +248,6 @@ def import_piece(ctx: Context, args: Args) -> Reply:
 
 @command.internal(
     STAGE, 6, "write denyoom", checked_as=CheckedAs("restore", EVERY_KEY), sizes_after=adding(_bytes_imported),
-    level=LEVEL_8,
 )  # fmt: skip
 def stage_piece(ctx: Context, args: Args) -> Reply:
     """Add a piece to a staging key; after the last one, move the collection to its own key."""

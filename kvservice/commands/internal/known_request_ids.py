@@ -14,14 +14,13 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.request_ids import as_sent
-from replication.feature_level import LEVEL_8
 
 KNOWN: Final = b"REDAN.KNOWN"
 
 command = CommandGroup()
 
 
-@command.internal(KNOWN, -2, "readonly fast", level=LEVEL_8, slot_keys=lambda args: args[2:3])
+@command.internal(KNOWN, -2, "readonly fast", slot_keys=lambda args: args[2:3])
 def _known(context: Context, args: Args) -> Reply:
     request_id = bytes(args[1])
     return int(context.request_ids.knows(request_id) or context.request_ids.knows(as_sent(request_id)))

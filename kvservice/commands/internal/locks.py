@@ -31,7 +31,6 @@ from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import at_home
 from kvservice.state_machine.tables.blocked_clients import WAITS
 from kvservice.state_machine.tables.leases import LeaseTable
-from replication.feature_level import LEVEL_8
 
 LOCK: Final = b"REDAN.LOCK"
 LEAVE: Final = b"REDAN.LOCK.LEAVE"
@@ -78,13 +77,13 @@ def get(context: Context, args: Args) -> Reply:
     return [0, 0, waiting] if held is None else [held.lease, held.token, waiting]
 
 
-@command.internal(WAITERS, 3, "readonly", level=LEVEL_8, checked_as=CheckedAs("get"), slot_keys=at_home)
+@command.internal(WAITERS, 3, "readonly", checked_as=CheckedAs("get"), slot_keys=at_home)
 def waiters(context: Context, args: Args) -> Reply:
     """Return the leases that are next in a lock's queue."""
     return [*context.tables.of(LeaseTable).locks.waiters(args[1])[: int(args[2])]]
 
 
-@command.internal(HOLDERS, 3, "readonly", level=LEVEL_8, checked_as=CheckedAs("get"), slot_keys=at_home)
+@command.internal(HOLDERS, 3, "readonly", checked_as=CheckedAs("get"), slot_keys=at_home)
 def holders(context: Context, args: Args) -> Reply:
     """Return a page of the leases that hold locks, in the order in which they were created."""
     after, leases = int(args[1]), context.tables.of(LeaseTable).locks.holders()

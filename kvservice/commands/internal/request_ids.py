@@ -20,7 +20,6 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants, changes_from
-from kvservice.commands.internal.leases import GRANT
 from kvservice.commands.internal.run_once import digest_for, logged_spec, run_once, slot_of_retry
 from kvservice.errors import NotAppliedError, NotWithShards, ScriptStopped
 from kvservice.keyspace.slots import NO_SLOT
@@ -28,10 +27,8 @@ from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, no_keys
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.request_ids import (
-    as_sent,
     encode_kept_reply,
 )
-from kvservice.state_machine.tables.retries import is_retry
 
 _NAMES: Final = Variants(b"REDAN.ONCE")
 ONCE: Final = _NAMES.writing
@@ -49,18 +46,6 @@ def wrapped(table: CommandTable, request_id: bytes, command: Args, spec: Command
     if spec.is_script or (spec.inside and any(table.spec_for(each).reads_node_state for each in spec.inside(command))):
         return [_NAMES.scripted, request_id, *command]
     return [GROWING if spec.deny_oom else ONCE, request_id, *command]
-
-
-def has_age(args: Args) -> bool:
-    """Return whether a client's command is a retry, which only a cluster of feature level 8 recognizes as one."""
-    return args[0].startswith(ONCE) and is_retry(args[1])
-
-
-def without_owner(args: Args) -> Args:
-    """Return a client's command as it is below feature level 5, where request ids and leases belong to no user."""
-    if args[0].startswith(ONCE):
-        return [args[0], as_sent(args[1]), *without_owner(args[COMMAND_AT:])]
-    return args[:2] if args[0] == GRANT else args
 
 
 @command.internal(ANSWER, -4, "write", changes_only_tables=True, changes=no_keys)

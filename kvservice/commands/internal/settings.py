@@ -15,10 +15,10 @@ from kvservice.commands.internal.shared_state import change_settings, check_is_h
 from kvservice.protocol.auditing import Audit, State
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
+from kvservice.state_machine.behaviour_levels import SETTINGS_CAN_REPLACE_ONLY_STORED
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.voter_memory import VoterMemoryTable
-from replication.feature_level import LEVEL_8
 
 CHANGE: Final = b"REDAN.SETTINGS"
 ONLY_STORED: Final = b"XX"
@@ -31,7 +31,7 @@ command = CommandGroup()
 def _change(context: Context, args: Args) -> Reply:
     check_is_home(context)
     words = args[1:]
-    if len(words) % 2 and words[-1] == ONLY_STORED and context.tables.level >= LEVEL_8:
+    if len(words) % 2 and words[-1] == ONLY_STORED and context.tables.level >= SETTINGS_CAN_REPLACE_ONLY_STORED:
         stored = context.tables.of(ClusterSettings).values
         pairs = zip(words[:-1:2], words[1::2], strict=True)
         words = [word for pair in pairs if pair[0].decode() in stored for word in pair]
@@ -40,7 +40,7 @@ def _change(context: Context, args: Args) -> Reply:
     return OK
 
 
-@command.internal(VOTER_MEMORY, -3, "write", level=LEVEL_8)
+@command.internal(VOTER_MEMORY, -3, "write")
 def _set_voter_memory(context: Context, args: Args) -> Reply:
     limits = {name.decode(): int(limit) for name, limit in zip(args[1::2], args[2::2], strict=True)}
     context.tables.of(VoterMemoryTable).limits = limits

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from kvservice.errors import PlanRefused
 from kvservice.keyspace.events import NOTIFY
+from kvservice.state_machine.behaviour_levels import PASSWORD_IS_REPLICATED
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.shard_plan import HOME
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
@@ -19,7 +20,6 @@ from kvservice.state_machine.tables.notifications import NotificationTable
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
-from replication.feature_level import LEVEL_8
 
 
 def check_is_home(context: Context) -> None:
@@ -56,8 +56,8 @@ def copy_shared(context: Context, encoded: bytes) -> None:
     ours, theirs = context.tables.of(UserTable), UserTable()
     for record in records:
         theirs.load(record)
-    if theirs.required and context.tables.level < LEVEL_8:
-        raise PlanRefused(f"the cluster's password needs feature level {LEVEL_8} on this shard too")
+    if theirs.required and context.tables.level < PASSWORD_IS_REPLICATED:
+        raise PlanRefused(f"the cluster's password needs feature level {PASSWORD_IS_REPLICATED} on this shard too")
     if (ours.revision, ours.rules, ours.required) != (theirs.revision, theirs.rules, theirs.required):
         ours.take(theirs)
     if values != (present := context.tables.of(ClusterSettings).values):

@@ -5,13 +5,14 @@ REDAN.EXEC.GROWING if a command inside may need memory. Two variants never enter
 command writes and no replicated watch ends; and REDAN.EXEC.SCRIPTED, if a command runs Lua, whose writes are logged
 instead.
 
-From level 8 on, the leader alone has a watch, whose name then ends with ``ON_LEADER``. These reads keep it:
+The leader alone has a watch, whose name ends with ``ON_LEADER``. These reads keep it:
 REDAN.LEADER.WATCH <name> <key> … starts a watch; REDAN.LEADER.WATCH.MORE adds keys only to an existing one; and
 REDAN.LEADER.UNWATCH <name> … ends watches. The leader checks such a watch and takes its name out of an EXEC that writes
 (dispatch/watched_execs). With the name, that EXEC would abort, because the replicated table does not have it.
 
-Below level 8, watches are replicated, by the writes REDAN.WATCH, REDAN.WATCH.MORE and REDAN.UNWATCH. REDAN.UNWATCH.ALL
-<prefix> <prefix> ends the watches whose names start with the first prefix and not with the second.
+Logs from below level 8 have replicated watches, with the writes REDAN.WATCH, REDAN.WATCH.MORE and REDAN.UNWATCH. A
+client of a 0.7.0 member may still hold one. REDAN.UNWATCH.ALL <prefix> <prefix> ends the watches whose names start with
+the first prefix and not with the second.
 
 Guarantees: the commands run in order, with one timestamp, and no other client's command runs between them. A command
 that fails puts its error into the reply, and the rest still run. If a watched key was changed, none runs and the reply
@@ -33,7 +34,6 @@ from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, n
 from kvservice.state_machine.behaviour_levels import UNWATCH_TAKES_DUPLICATES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.watched_keys import WatchTable
-from replication.feature_level import LEVEL_8
 
 EXEC: Final = Variants(b"REDAN.EXEC")
 WATCH: Final = b"REDAN.WATCH"
@@ -104,20 +104,12 @@ def uses_leader_watch(spec: CommandSpec, args: Args) -> bool:
     return spec.group == "transactions" and spec.is_data and args[1].endswith(ON_LEADER)
 
 
-def watch_command(name: bytes, *, is_first: bool) -> bytes:
-    """Return the internal command that adds keys to the watch with a name."""
-    if name.endswith(ON_LEADER):
-        return LEADER_WATCH if is_first else LEADER_WATCH_MORE
-    return WATCH if is_first else WATCH_MORE
-
-
 def with_watch(args: Args, name: bytes) -> list[bytes]:
-    """Return a WATCH or EXEC for a watch with another name, which may be of the other kind."""
+    """Return a relayed WATCH or EXEC for the watch on the leader that has a name."""
     command = args[0]
+    # A node of 0.7.0 relays the replicated commands until it knows this shard's feature level.
     if command in WATCHES:
-        command = watch_command(name, is_first=command in FIRST_WATCHES)
-    elif command == EXEC.reading and not name.endswith(ON_LEADER):
-        command = EXEC.writing
+        command = LEADER_WATCH if command in FIRST_WATCHES else LEADER_WATCH_MORE
     return [command, name, *args[2:]]
 
 
@@ -196,7 +188,7 @@ def unwatch_all(context: Context, args: Args) -> Reply:
     return OK
 
 
-_ON_LEADER: Final[Fields] = {"group": "transactions", "level": LEVEL_8, "quick": True}
+_ON_LEADER: Final[Fields] = {"group": "transactions", "quick": True}
 _WATCH_ON_LEADER: Final[Fields] = {**_ON_LEADER, "positions": KeySpec(2, -1), "shown_as": _as_watch}
 
 
@@ -220,14 +212,9 @@ def leader_unwatch(context: Context, args: Args) -> Reply:
     return OK
 
 
-def name_for(specs: Iterable[CommandSpec], watch: bytes = b"") -> bytes:
-    """Return the name of the REDAN.EXEC for some commands and a watch."""
-    return EXEC.name_for(specs, is_watching=bool(watch) and not watch.endswith(ON_LEADER))
-
-
 def composed(watch: bytes, specs: Iterable[CommandSpec], commands: list[Args]) -> Whole:
     """Return the REDAN.EXEC that runs ``commands``, whose specs are ``specs``. Hot path."""
-    return Whole(name_for(set(specs), watch), watch, commands)
+    return Whole(EXEC.name_for(set(specs)), watch, commands)
 
 
 @command.derived

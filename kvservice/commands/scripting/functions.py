@@ -134,7 +134,7 @@ def delete(ctx: Context, args: Args) -> Reply:
 
 @command(
     "function|dump", "noscript", since="7.0.0", complexity=OF_LIBRARIES, access="readonly",
-    reads_node_state=True,  # a member of 0.6.0 may not compress
+    reads_node_state=True,  # versions may compress differently
 )  # fmt: skip
 def dump(ctx: Context, _args: Args) -> Reply:
     """Returns all libraries in the serialized form that FUNCTION RESTORE accepts."""

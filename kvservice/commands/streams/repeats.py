@@ -14,10 +14,10 @@ from typing import Final
 
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import PIECE, pause
+from kvservice.state_machine.behaviour_levels import STREAMS_LIMIT_REPEATS
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, texts_in
-from replication.feature_level import LEVEL_8
 
 REPEATED_BYTES_MAX: Final = 64 * 1024 * 1024
 ENTRY_BYTES, TEXT_BYTES = 200, 48
@@ -26,7 +26,7 @@ ENTRY_BYTES, TEXT_BYTES = 200, 48
 
 def check_repeats(ctx: Context, repeated: Iterable[tuple[bytes, int]]) -> None:
     """Raise RequestError if the repeats take too much. Each pair is a stored entry, and how often it is repeated."""
-    if ctx.tables.level < LEVEL_8:
+    if ctx.tables.level < STREAMS_LIMIT_REPEATS:
         return
     size_bytes = 0
     for count, (body, times) in enumerate(repeated):

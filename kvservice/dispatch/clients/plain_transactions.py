@@ -15,9 +15,7 @@ from kvservice.commands.internal.transactions import (
     EXEC,
     LEADER_WATCH,
     LEADER_WATCH_MORE,
-    ON_LEADER,
     Whole,
-    name_for,
     uses_leader_watch,
 )
 from kvservice.dispatch.admission.rules import ANSWERED, answered
@@ -89,7 +87,7 @@ class PlainTransactions:
         return len(commands) if is_taken else 0
 
     def _begin_watching(self, session: Session, args: Args, arrived_ns: int) -> int:
-        if session.pending or len(args) < 2 or not self._watches.is_on_leader(session):
+        if session.pending or len(args) < 2:
             return 0
         if not self._shortcuts.admits_control(session, self._watch, args):
             return 0
@@ -109,7 +107,7 @@ class PlainTransactions:
         shortcuts, spec = self._shortcuts, self._find_any(args[0])
         if spec is None or session.pending or len(args) < 3 or not uses_leader_watch(spec, args):
             return 0
-        if not (self._watches.is_on_leader(session) and shortcuts.admits_control(session, spec, args)):
+        if not shortcuts.admits_control(session, spec, args):
             return 0
         if spec.inside is not None:
             args = Whole(args[0], args[1], inside := spec.inside(args))
@@ -164,12 +162,12 @@ class PlainTransactions:
         if specs is None or not shortcuts.reserve_for(specs, inside):
             return False
         kinds = set(specs)
-        whole = Whole(name_for(kinds, watch), self._watches.take(session), inside)
+        whole = Whole(EXEC.name_for(kinds), self._watches.take(session), inside)
         spec = self._find_any(whole.name)
         assert spec is not None
         for each in kinds:
             session.has_pending_move |= each.moves_data
-        payload = whole.encoded() if spec.is_write and not watch.endswith(ON_LEADER) else b""
+        payload = whole.encoded() if spec.is_write and not watch else b""
         if transaction is not None:
             session.transaction = None
             answers = [answered(QUEUED)] * (len(commands) - 1)

@@ -1,8 +1,7 @@
 """The connection's side of Redis WATCH: names each session's set of watched keys, and removes the sets that are unused.
 
-From level 8 on, a set is in the memory of the leader, and ends with its term. Below that level, a set is replicated
-state, and takes an entry to begin or to remove. A set keeps its kind when the level rises; its name shows which it is
-(commands/internal/transactions).
+A set is in the memory of the leader, and ends with its term (commands/internal/transactions). Stored data may have
+replicated sets, which take an entry to remove.
 
 A set that no EXEC consumes is removed in the background. Names are never reused, so it does not matter when that
 happens. The sets that a node leaves behind are removed after its next start, or by the leader if the node stays away.
@@ -17,7 +16,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.commands.internal.transactions import LEADER_UNWATCH, ON_LEADER, UNWATCH, UNWATCH_ALL, watch_command
+from kvservice.commands.internal.transactions import (
+    LEADER_UNWATCH,
+    LEADER_WATCH,
+    LEADER_WATCH_MORE,
+    ON_LEADER,
+    UNWATCH_ALL,
+)
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.node.this_node import ThisNode
@@ -26,38 +31,11 @@ from kvservice.protocol.session import REMOTE, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.watched_keys import SEPARATOR, WatchTable
-from replication.feature_level import LEVEL_8
 from replication.wiring import unconnected
 
 TIDY_SECONDS: Final = 1.0
 AWAY_SECONDS: Final = 10.0
 """The leader removes the watches of a member that has been unreachable for this long. Their EXEC then returns null."""
-
-
-class _Removals:
-    """The names of the sets of one kind that are still to be removed. One command for them is in flight at a time."""
-
-    def __init__(self, internal: InternalClient, command: bytes) -> None:
-        self._internal = internal
-        self._command = command
-        self._is_in_flight = False
-        self.names: list[bytes] = []
-
-    def send(self) -> None:
-        if self._is_in_flight or not self.names:
-            return
-        self._is_in_flight = True
-        names, self.names = self.names, []
-
-        def answered(replies: list[Reply]) -> None:
-            self._is_in_flight = False
-            if replies == [OK]:
-                self.send()
-            else:
-                # ``tidy`` tries again.
-                self.names += names
-
-        self._internal.ask(0, [[self._command, *names]], answered)
 
 
 class ClientWatches:
@@ -72,7 +50,6 @@ class ClientWatches:
         internal: InternalClient,
         this_node: ThisNode,
     ) -> None:
-        self._machine = machine
         self._status = status
         self._ids = ids
         self._timers = timers
@@ -82,8 +59,9 @@ class ClientWatches:
         self._here = machine.leader_watches
         self.forget_elsewhere: Callable[[bytes], bool] = unconnected(lambda _watch: False)
         """Removes a set that another shard has, and returns whether it was one (shards/relay)."""
-        self._in_log = _Removals(internal, UNWATCH)
-        self._on_leader = _Removals(internal, LEADER_UNWATCH)
+        self._unused: list[bytes] = []
+        """The names of the sets that the leader has yet to remove. One command for them is in flight at a time."""
+        self._is_removing = False
         self._in_use: dict[Session, tuple[bytes, bool]] = {}
         """The set on the leader that a session's last such command has named, and whether that was its EXEC."""
         self._led_term = 0
@@ -103,11 +81,7 @@ class ClientWatches:
 
     def new_name(self) -> bytes:
         """Return the name of a new set."""
-        return self._ids.new_name() + ON_LEADER if self._machine.level >= LEVEL_8 else self._ids.new_name()
-
-    def is_on_leader(self, session: Session) -> bool:
-        """Return whether a session's next WATCH is for a set on the leader."""
-        return session.watch.endswith(ON_LEADER) if session.watch else self._machine.level >= LEVEL_8
+        return self._ids.new_name() + ON_LEADER
 
     def command(self, session: Session, keys: Args) -> Args:
         """Return the internal command that adds keys to a session's set."""
@@ -116,7 +90,7 @@ class ClientWatches:
             session.watch = self.new_name()
             session.keys_watched = 0
         session.keys_watched += len(keys)
-        return [watch_command(session.watch, is_first=is_first), session.watch, *keys]
+        return [LEADER_WATCH if is_first else LEADER_WATCH_MORE, session.watch, *keys]
 
     def take(self, session: Session) -> bytes:
         """Detach a session's set and return its name, for EXEC. The name is empty if no key is watched."""
@@ -132,18 +106,30 @@ class ClientWatches:
         """Remove a set that no EXEC will consume. An empty name is ignored."""
         if not watch or self.forget_elsewhere(watch):
             return
-        if watch.endswith(ON_LEADER):
-            self._forget_on_leader(watch)
-            self._on_leader.send()
-        else:
-            self._in_log.names.append(watch)
-            self._in_log.send()
+        self._forget_on_leader(watch)
+        self._send_unused()
 
     def _forget_on_leader(self, watch: bytes) -> None:
         if watch in self._here:
             self._here.forget((watch,))
         elif not self._status.node.is_leader:
-            self._on_leader.names.append(watch)
+            self._unused.append(watch)
+
+    def _send_unused(self) -> None:
+        if self._is_removing or not self._unused:
+            return
+        self._is_removing = True
+        names, self._unused = self._unused, []
+
+        def answered(replies: list[Reply]) -> None:
+            self._is_removing = False
+            if replies == [OK]:
+                self._send_unused()
+            else:
+                # ``tidy`` tries again.
+                self._unused += names
+
+        self._internal.ask(0, [[LEADER_UNWATCH, *names]], answered)
 
     def note_use(self, session: Session, spec: CommandSpec, watch: bytes) -> None:
         """Note a dispatched command about a set on the leader. The session's earlier calls are answered. Hot path.
@@ -166,20 +152,15 @@ class ClientWatches:
             watch, is_exec = self._in_use.pop(session)
             if is_exec or session.is_closed:
                 self._forget_on_leader(watch)
-        self._on_leader.send()
+        self._send_unused()
         now_s = self._timers.now()
         if now_s - self._tidied_s < TIDY_SECONDS:
             return
         self._tidied_s = now_s
-        self.forget_unneeded()
-        if (len(self._replicated) or len(self._here)) and self._status.node.is_leader:
-            self._forget_missing((self._replicated.nodes() | self._here.nodes()) - {self._ids.node}, now_s)
-
-    def forget_unneeded(self) -> None:
-        """Remove this node's unused replicated sets, including those from earlier runs of its process."""
-        self._in_log.send()
         if len(self._replicated) and self._replicated.has_others(self._ids.node, self._ids.incarnation):
             self._ask([UNWATCH_ALL, self._ids.node, self._ids.incarnation])
+        if (len(self._replicated) or len(self._here)) and self._status.node.is_leader:
+            self._forget_missing((self._replicated.nodes() | self._here.nodes()) - {self._ids.node}, now_s)
 
     def _forget_missing(self, nodes: set[bytes], now_s: float) -> None:
         group = self._this_node.group

@@ -1,7 +1,7 @@
 """What the leader proposes while the log's time is far ahead of the clocks (commands/internal/clocks).
 
-Guarantees: from feature level 8 on, a note is in the log before every write that is proposed meanwhile. The time goes
-back only by ``set_time_back``, because a node cannot tell corrected clocks from those that have booted in the past.
+Guarantees: a note is in the log before every write that is proposed meanwhile. The time goes back only by
+``set_time_back``, because a node cannot tell corrected clocks from those that have booted in the past.
 Leaves to the caller: waiting for the entry of ``set_time_back``.
 """
 
@@ -11,12 +11,11 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from kvservice.commands.internal.clocks import AHEAD, BACK
-from kvservice.errors import NewerVersionNeeded, TimeKept
+from kvservice.errors import TimeKept
 from kvservice.protocol.encoding import encode_command
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.clocks import VALID_MS
 from replication.errors import ReplicationError
-from replication.feature_level import LEVEL_8
 from replication.node import Node
 
 MARGIN_MS: Final = 200
@@ -26,8 +25,7 @@ MARGIN_MS: Final = 200
 class AheadNotes:
     """Keeps the note of one node's log up to date while that node leads."""
 
-    def __init__(self, machine: Machine, node: Node) -> None:
-        self._machine = machine
+    def __init__(self, node: Node) -> None:
         self._node = node
         self._term = self._noted_ms = self._ahead_ms = 0
         """The last note that this node has proposed."""
@@ -37,7 +35,7 @@ class AheadNotes:
         node = self._node
         ahead_ms = node.log_time.ahead_ms
         is_recent = self._term == node.term and 0 <= stamp_ms - self._noted_ms < VALID_MS // 2
-        if (is_recent and 0 <= self._ahead_ms - ahead_ms <= 2 * MARGIN_MS) or self._machine.tables.level < LEVEL_8:
+        if is_recent and 0 <= self._ahead_ms - ahead_ms <= 2 * MARGIN_MS:
             return
         node.append(encode_command([AHEAD, b"%d" % (ahead_ms + MARGIN_MS)]), stamp_ms)
         self._term, self._noted_ms, self._ahead_ms = node.term, stamp_ms, ahead_ms + MARGIN_MS
@@ -62,13 +60,11 @@ class SetBack(NamedTuple):
 def set_time_back(machine: Machine, node: Node) -> SetBack | None:
     """On the leader, propose to set the log's time to that of the clocks; return None if it is not far ahead.
 
-    Raises NewerVersionNeeded, TimeKept, or as ``Node.propose`` does.
+    Raises TimeKept, or as ``Node.propose`` does.
     """
     from_ms = node.now_ms
     if not node.log_time.ahead_ms:
         return None
-    if machine.tables.level < LEVEL_8:
-        raise NewerVersionNeeded
     if (to_ms := node.log_time.agreed_ms()) is None:
         raise TimeKept("no majority of the voters agrees on the time; correct their clocks first")
     shards = machine.shards

@@ -131,7 +131,7 @@ class MemoryLimit:
     def refresh(self) -> None:
         """Update the overhead of the tables, the statistics, and whether key accesses are recorded."""
         memory = self._machine.memory
-        memory.refresh(self._machine.level)
+        memory.refresh()
         self._overhead_bytes, self._evictor.extra_key_bytes = memory.overhead_bytes, memory.extra_key_bytes
         self._count_time_above()
         self._judge_room()

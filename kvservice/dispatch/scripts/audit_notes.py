@@ -17,7 +17,6 @@ from kvservice.dispatch.batch import Call
 from kvservice.node.audit import AuditTrail
 from kvservice.protocol.auditing import AuditEvent, encode_events, text_of
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.session import REMOTE
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.scripts import script_digest
 
@@ -47,8 +46,7 @@ class AuditNotes:
             event.arguments = text_of(reply)
         elif script is not None and script is not args:
             event.script = self._name_of(script)
-        # A follower of 0.6.0 describes no client, and would not read the note.
-        sent_as = None if author.kind is REMOTE else call.session.sent_as_of(call)
+        sent_as = call.session.sent_as_of(call)
         event.origin = self._own_origin if sent_as is None else sent_as[0]
         self._by_write |= {id(write): (write, None if at else event) for at, write in enumerate(writes)}
 

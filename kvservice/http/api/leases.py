@@ -1,7 +1,6 @@
 """The paginated list of leases, with their locks and keys.
 
-It runs the commands of gRPC's LeaseList, LeaseGet and LockGet, so it works on any shard. Below feature level 8, the
-waiters of a lock are only counted, and the holders of locks are found by going through all leases.
+It runs the commands of gRPC's LeaseList, LeaseGet and LockGet, so it works on any shard.
 
 Guarantees: a user learns what those calls would reveal, and no more. In particular, the keys and locks of a lease are
     listed only if the user may GET all of its keys. A lease that lives from the first page to the last is on one page.
@@ -22,7 +21,6 @@ from kvservice.http.api.call import Call
 from kvservice.http.api.values import Bytes, Limit, Strict, from_json, query_bytes, to_json
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_size import size_of
-from replication.feature_level import LEVEL_8
 
 NAMES_MAX: Final = 20
 """The keys, and the locks, that are listed for one lease. It may have 10,000 of each."""
@@ -89,7 +87,7 @@ async def list_leases(call: Call, query: LeasesQuery) -> LeasePage:
     call.session.skips_slow_log = True  # as for the scans of http/api/listing
     if query.lock:
         return LeasePage(await _holder_of(call, query_bytes(query.lock)), None)
-    listing = locks.HOLDERS if query.with_locks and call.machine.level >= LEVEL_8 else leases.LIST
+    listing = locks.HOLDERS if query.with_locks else leases.LIST
     page = (query.cursor.encode(), b"%d" % (query.limit + 1))
     numbers = [query.id] if query.id else list_of(await call.run(listing, *page))
     states = await _read(call, numbers[: query.limit])
@@ -150,8 +148,8 @@ async def _add_locks(call: Call, held: list[tuple[Lease, bytes]]) -> None:
 
 
 async def _add_waiters(call: Call, held: list[HeldLock]) -> None:
-    """Name the leases that wait, unless the feature level of this shard or of shard 0 is too low."""
-    wanted = [lock for lock in held if lock.waiting and call.machine.level >= LEVEL_8]
+    """Name the leases that wait."""
+    wanted = [lock for lock in held if lock.waiting]
     commands = [[locks.WAITERS, from_json(lock.name), b"%d" % NAMES_MAX] for lock in wanted]
     for lock, reply in zip(wanted, await call.session.run([*commands]) if wanted else [], strict=True):
         if not isinstance(reply, ErrorReply):

@@ -1,7 +1,7 @@
 """The passwords that ``requirepass`` and ``requirepass_alternate`` give the default user, and what changes them.
 
-From feature level 8 on they are replicated with the users (state_machine/tables/users). They are kept apart from the
-user's rules because an ACL file replaces those. To clients they are passwords like any other: ACL SETUSER removes them.
+They are replicated with the users (state_machine/tables/users). They are kept apart from the user's rules because an
+ACL file replaces those. To clients they are passwords like any other: ACL SETUSER removes them.
 
 Guarantees: a password that was removed returns only if its setting changes.
 Layout: the fields of ``Required`` in MessagePack.

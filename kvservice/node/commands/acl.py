@@ -18,14 +18,13 @@ from typing import Final
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.users import DEFAULT_USER, USER
-from kvservice.errors import NewerVersionNeeded, Overloaded, RedanError, RequestError
+from kvservice.errors import Overloaded, RedanError, RequestError
 from kvservice.node.acl.checks import denial
 from kvservice.node.acl.required import Required
 from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joined
 from kvservice.node.acl.users import DEFAULT
 from kvservice.node.commands.other_nodes import WRITES_REMAIN, has_other_nodes
 from kvservice.node.ports import ServerCall
-from kvservice.node.shared_password import NOT_SHARED, shares_password
 from kvservice.observability.shown_commands import REDACTED
 from kvservice.protocol.auditing import Audit, State
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
@@ -70,7 +69,7 @@ WHOAMI
 
 AWAIT_USERS: Final = b"REDAN.USERS.AWAIT"
 ASK_AGAIN: Final = b"ask again"
-"""The answer of a node or shard whose stopped clients still have writes under way. 0.5.0 takes it for a yes."""
+"""The answer of a node or shard whose stopped clients still have writes under way."""
 
 Edit = Callable[[User], Required | None]
 """Changes a stored user. For the default user it returns the passwords from ``requirepass``, if it concerns them."""
@@ -106,22 +105,20 @@ class Change:
             self._wait_for(lambda: not permissions.awaits_settings(self._name), self._again)
             return self.pending
         node = self._call.node
-        is_shared = self._name == DEFAULT and shares_password(node)
+        is_default = self._name == DEFAULT
         rules, required = self._stored()
         if self._change is not None:
             user = permissions.edited(self._name)
             left = self._change(user)
             user.check_level(node.machine.level)
-            if not is_shared and left not in (None, permissions.required):
-                raise NewerVersionNeeded(NOT_SHARED)
             try:
-                self._wanted = user.stored_text(), left.encode() if is_shared and left is not None else required
+                self._wanted = user.stored_text(), left.encode() if is_default and left is not None else required
             except BadRule as bad:
                 raise RequestError(f"Error in ACL SETUSER: {bad}") from None
-        self._is_new = not rules and self._name != DEFAULT
+        self._is_new = not rules and not is_default
         self._is_applied, self._version = (rules, required) == self._wanted, permissions.version
         permissions.on_revision[self._rules_changed] = None
-        if is_shared:
+        if is_default:
             node.shards.change_shared([DEFAULT_USER, rules, self._wanted[0], required, self._wanted[1]], self._answered)
         else:
             node.shards.change_shared([USER, self._name, rules, self._wanted[0]], self._answered)

@@ -24,11 +24,11 @@ from kvservice.node.acl.required import REQUIREPASS
 from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.cluster_wide import change_for_cluster
 from kvservice.node.commands.acl import set_password
-from kvservice.node.commands.other_nodes import NOT_FOR_PEERS, ask_others, covers_cluster
+from kvservice.node.commands.other_nodes import ask_others, covers_cluster, first_error
 from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, REPLICATED_ONLY, TUNING, WHY
 from kvservice.node.ports import ServerCall
-from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, SENT_TO_PEERS, stored_value
-from kvservice.node.shared_password import check_own_password, is_new_password, shares_password, shown_password
+from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, NEVER_STORED, PERCENTILES, stored_value
+from kvservice.node.shared_password import is_new_password, shown_password
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.shown_commands import redacted
 from kvservice.protocol.auditing import Audit, State
@@ -36,7 +36,7 @@ from kvservice.protocol.glob import is_literal, matcher
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Plane
-from kvservice.search.defaults import DEFAULT_SCORER, SEARCH_DEFAULTS, default_scorer, parse_default
+from kvservice.search.defaults import BM25, DEFAULT_SCORER, SEARCH_DEFAULTS, parse_default
 from kvservice.security.client_tls import ClientTls
 from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.durations import in_unit
@@ -48,7 +48,6 @@ from kvservice.settings.redis_names import (
     redis_settings,
 )
 from kvservice.settings.values import format_switch, parse_size
-from replication.feature_level import LEVEL_8
 
 PERCENTILES_MAX: Final = 8
 """Redis has no bound; this is more than any dashboard shows."""
@@ -99,7 +98,7 @@ def _current_settings(node: ThisNode, session: Session, wanted: set[str] | None)
     decided = node.decided_settings()
     shared = {name: decided.get(name, default) for name, default in REPLICATED_ONLY.items()}
     shared[NOTIFY] = shown(shared[NOTIFY])
-    shared[DEFAULT_SCORER] = default_scorer(decided, node.machine.level)
+    shared[DEFAULT_SCORER] = BM25
     values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config, wanted)}
     if wanted is None or REQUIREPASS in wanted:
         values[REQUIREPASS] = shown_password(node)
@@ -122,8 +121,10 @@ class _Wanted:
         seen: set[str] = set()
         for name, value in pairs:
             name = OLD_NAMES.get(name, name)
-            if name == REQUIREPASS and not self._takes_password(value):
-                continue
+            if name == REQUIREPASS:
+                if not is_new_password(node, value):
+                    continue
+                self.password = value
             is_ended = not value and name in REDIS_SETTINGS and _is_for_cluster(node, name)
             if name in REDIS_SETTINGS and not is_ended:
                 settings.append((name, value))
@@ -151,17 +152,7 @@ class _Wanted:
                 self.of_cluster[name] = stored_value(name, tried)
         self._tls = _load_tls(node, tried, [name for name, _value in settings if name in TLS_FILES])
         self._of_node = [(name, value) for name, value in settings if name not in self.of_cluster]
-        self.for_peers = [pair for pair in pairs if pair[0] in SENT_TO_PEERS and pair[0] not in self.of_cluster]
-
-    def _takes_password(self, password: str) -> bool:
-        """Note a new password for the cluster; return whether it is new. Raise NewerVersionNeeded."""
-        if not is_new_password(self._node, password):
-            return False
-        if shares_password(self._node):
-            self.password = password
-        else:
-            check_own_password(self._node)
-        return True
+        self.for_peers = [pair for pair in pairs if pair[0] in NEVER_STORED]
 
     def _read(self, name: str, value: str) -> None:
         if name == PERCENTILES:
@@ -201,7 +192,7 @@ def _is_for_cluster(node: ThisNode, name: str) -> bool:
     """Return whether CONFIG SET stores a setting that a node can also have by itself in the cluster."""
     if name in DECIDED_BY_LEADER:
         return True
-    if node.machine.level < LEVEL_8 or (name not in APPLIED_BY_EACH_NODE and name != PERCENTILES):
+    if name not in APPLIED_BY_EACH_NODE and name != PERCENTILES:
         return False
     # The node's own value would have no effect beside a stored one.
     return node.config.client_scope != "node" or name in node.cluster_settings.values
@@ -348,12 +339,5 @@ def _change_nodes(call: ServerCall, wanted: _Wanted) -> Reply | Pending:
     reply = wanted.change_node()
     if isinstance(reply, ErrorReply) or not wanted.for_peers or not covers_cluster(call, is_repeatable=True):
         return reply
-
-    def combine(replies: list[Reply]) -> Reply:
-        # A node of 0.6.0 takes no CONFIG SET from a peer, and is left out like one that is down.
-        errors = [each for each in replies if isinstance(each, ErrorReply) and NOT_FOR_PEERS not in str(each.cause)]
-        return errors[0] if errors else OK
-
-    return ask_others(
-        call, [b"CONFIG", b"SET", *(_encode(text) for pair in wanted.for_peers for text in pair)], combine
-    )
+    args = [b"CONFIG", b"SET", *(_encode(text) for pair in wanted.for_peers for text in pair)]
+    return ask_others(call, args, lambda replies: first_error(replies) or OK)

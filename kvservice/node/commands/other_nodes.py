@@ -21,7 +21,6 @@ from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, Plane
 
 ASK_SHARD: Final = b"REDAN.CLIENTS"
-NOT_FOR_PEERS: Final = "this command does not run for another node"
 MEMBER_SECONDS: Final = 1.0
 """How long the members of a shard have to answer."""
 WAIT_SECONDS: Final = MEMBER_SECONDS + 0.5

@@ -45,13 +45,12 @@ from kvservice.keyspace.pausing import each_of, pause
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
-from kvservice.state_machine.behaviour_levels import POPS_ARE_KEPT_UNTIL_CONFIRMED
+from kvservice.state_machine.behaviour_levels import AWAITED_KEYS_ARE_LIMITED, POPS_ARE_KEPT_UNTIL_CONFIRMED
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.state_machine.tables.request_ids import RequestIdTable, as_sent, digest_of, is_same_id
 from kvservice.state_machine.tables.retries import without_age
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 from kvservice.structures import COLLECTIONS
-from replication.feature_level import LEVEL_8
 from replication.wiring import unconnected
 
 if TYPE_CHECKING:
@@ -249,7 +248,7 @@ class BlockedClientTable:
         """Add a client to the end of the queues of its keys. Raise Overloaded."""
         keys, cost = len(wait.keys), wait.cost
         keys_bytes = (len(self._by_place) + keys) * QUEUE_BYTES + (self._queued + keys) * QUEUED_BYTES
-        if self.bytes_used + cost > BYTES_MAX or (keys_bytes > KEYS_BYTES_MAX and level >= LEVEL_8):
+        if self.bytes_used + cost > BYTES_MAX or (keys_bytes > KEYS_BYTES_MAX and level >= AWAITED_KEYS_ARE_LIMITED):
             raise Overloaded("too many clients of the cluster wait for keys")
         self._add(wait, cost)
         if len(self._waits) == 1:

@@ -12,7 +12,6 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
-from replication.feature_level import LEVEL_8
 
 VALID_MS: Final = 10_000
 
@@ -60,4 +59,4 @@ class ClockTable:
         self._ahead_ms, self._noted_ms, self.set_back_ms = other._ahead_ms, other._noted_ms, other.set_back_ms
 
 
-register(ClockTable, TableFormat("clocks", 30, level=LEVEL_8))
+register(ClockTable, TableFormat("clocks", 30, level=8))

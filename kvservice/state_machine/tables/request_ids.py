@@ -33,10 +33,10 @@ from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
+from kvservice.state_machine.behaviour_levels import LONG_REPLIES_GO_BEFORE_IDS
 from kvservice.state_machine.tables.registry import FeatureLevel, StateTables
 from kvservice.state_machine.tables.retries import MARK, RetryTable, without_age
 from kvservice.structures.untracked import untracked
-from replication.feature_level import LEVEL_8
 
 REQUESTS_MAX: Final = 100_000
 BYTES_MAX: Final = 32 * 1024 * 1024
@@ -235,7 +235,7 @@ class RequestIdTable:
 
     def _make_room(self) -> None:
         while len(self._answers) > REQUESTS_MAX or self.bytes_used > BYTES_MAX:
-            if self._level.value < LEVEL_8:
+            if self._level.value < LONG_REPLIES_GO_BEFORE_IDS:
                 self._remove(self._oldest())
             elif self._long and len(self._answers) <= REQUESTS_MAX:
                 self._drop_reply(self._long.popitem(last=False)[0])

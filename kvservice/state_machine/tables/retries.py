@@ -24,7 +24,6 @@ from typing import Final
 import google_crc32c
 
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
-from replication.feature_level import LEVEL_8
 
 RETRIED_MAX: Final = 50_000
 """About 8 MiB. A failover makes each client retry what it has in flight, which is a few thousand writes in all."""
@@ -129,4 +128,4 @@ def _checksum(request_id: bytes, slot: int) -> int:
     return int(google_crc32c.value(b"%d:%b" % (slot, request_id)))
 
 
-register(RetryTable, TableFormat("retries", 33, level=LEVEL_8))
+register(RetryTable, TableFormat("retries", 33, level=8))

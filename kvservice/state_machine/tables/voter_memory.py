@@ -7,7 +7,6 @@ No entry's effect depends on it.
 from __future__ import annotations
 
 from kvservice.state_machine.tables.registry import Record, TableFormat, checksum_of, register
-from replication.feature_level import LEVEL_8
 
 
 class VoterMemoryTable:
@@ -38,4 +37,4 @@ class VoterMemoryTable:
         self.limits = other.limits
 
 
-register(VoterMemoryTable, TableFormat("memory of the voters", 32, level=LEVEL_8))
+register(VoterMemoryTable, TableFormat("memory of the voters", 32, level=8))

@@ -1,7 +1,7 @@
 """The keys of Redis WATCH.
 
-From level 8 on, only the leader has a watch, in ``Machine.leader_watches``. The replicated table has those that began
-at a lower level (dispatch/clients/watch).
+Only the leader has a watch, in ``Machine.leader_watches``. The replicated table has those that began below feature
+level 8 (dispatch/clients/watch).
 
 A watch is intact until one of its keys changes, and broken from then on. It is removed by EXEC, or when its client no
 longer needs it. Its name identifies the client's node and that node's incarnation (one start of its process), so that

@@ -21,7 +21,7 @@ from persistence.data_dir import DataDir
 from persistence.disk import RealDisk
 from replication.core.membership import Configuration
 from replication.errors import NotLeading
-from replication.feature_level import LEVEL_8, OLDEST_SERVING_LEVEL
+from replication.feature_level import OLDEST_SERVING_LEVEL
 from tests.kvservice.fake_node import FakeNode
 
 OLD = {"maxmemory-policy": "allkeys-lru"}
@@ -37,13 +37,10 @@ def record_of(directory: DataDir, node: FakeNode) -> SettingsRecord:
     return SettingsRecord(directory, given_values(node.config))
 
 
-def starting(
-    directory: DataDir, stored: dict[str, str], *, founds=True, level=OLDEST_SERVING_LEVEL, **settings
-) -> FakeNode:
+def starting(directory: DataDir, stored: dict[str, str], *, founds=True, **settings) -> FakeNode:
     """Return a node that has just begun to serve in a cluster with the ``stored`` values."""
     node = FakeNode(**settings)
-    node.machine.reported_level = level
-    node.machine.tables.of(FeatureLevel).raise_to(level)
+    node.machine.tables.of(FeatureLevel).raise_to(OLDEST_SERVING_LEVEL)
     changed = ChangedSettings(
         node.replica.config,
         node.replica.this_node,
@@ -88,7 +85,7 @@ def test_node_that_joins_at_its_second_try_changes_nothing(directory: DataDir) -
 
 def test_node_without_a_record_of_its_last_start_changes_nothing(directory: DataDir) -> None:
     starting(directory, {})
-    directory.write_settings("")  # as a start of 0.6.0 does
+    directory.write_settings("")  # as in a directory from before 0.7.0
     assert stored_by(starting(directory, OLD, maxmemory_policy="noeviction", notify_keyspace_events="KEA")) == OLD
     assert stored_by(starting(directory, OLD, maxmemory_policy="volatile-ttl", notify_keyspace_events="KEA")) == {
         "maxmemory-policy": "volatile-ttl"
@@ -118,19 +115,10 @@ def test_changed_setting_applies_before_its_entry_and_is_submitted_until_the_clu
     assert stored_by(starting(directory, OLD, maxmemory_policy="noeviction")) == OLD
 
 
-def test_changed_setting_waits_for_its_feature_level_and_delays_no_other(directory: DataDir) -> None:
-    starting(directory, {})
-    node = starting(directory, {"timeout": "5"}, timeout=6, lfu_log_factor=3)
-    assert stored_by(node) == {"lfu-log-factor": "3", "timeout": "5"}
-    node.machine.tables.of(FeatureLevel).raise_to(LEVEL_8)
-    node.fire_timers()
-    assert stored_by(node) == {"lfu-log-factor": "3", "timeout": "6"}
-
-
 def test_changed_setting_that_may_differ_between_nodes_only_replaces_a_stored_value(directory: DataDir) -> None:
     starting(directory, {}, tcp_keepalive=9)
     stored = {"timeout": "5", "tcp-keepalive": "7"}
-    node = starting(directory, stored, level=LEVEL_8, timeout=6, maxclients=70, lfu_log_factor=3)
+    node = starting(directory, stored, timeout=6, maxclients=70, lfu_log_factor=3)
     assert stored_by(node) == {"timeout": "6", "lfu-log-factor": "3"}
     assert (node.config.timeout, node.config.maxclients) == (6, 70)
     assert node.config.tcp_keepalive == SETTINGS["tcp_keepalive"].default

@@ -132,13 +132,13 @@ async def test_follower_of_a_cluster_below_the_serving_level_waits_until_the_lev
 def test_peer_below_the_serving_level_is_refused_with_the_way_to_upgrade(announced: int) -> None:
     old = NodeIdentity("n2", 1).greeting("n1")
     old.feature_level = announced
-    with pytest.raises(GreetingRefused, match=r"n2 runs a version that is too old.* Stop all nodes .* to 0\.6\.0"):
+    with pytest.raises(GreetingRefused, match=r"n2 runs a version that is too old.* Stop all nodes .* to 0\.7\.0"):
         NodeIdentity("n1", 1).accept(old)
 
 
 def test_peer_that_holds_the_cluster_below_the_serving_level_is_refused_until_the_cluster_is_higher() -> None:
     ours, theirs = NodeIdentity("n1", 1), NodeIdentity("n2", 1, feature_level_max=OLDEST_SERVING_LEVEL - 1)
-    with pytest.raises(GreetingRefused, match=r"n2 holds the cluster at feature level 6.* Finish the held upgrade"):
+    with pytest.raises(GreetingRefused, match=r"n2 holds the cluster at feature level 7.* Finish the held upgrade"):
         ours.accept(theirs.greeting("n1"))
     theirs.cluster_level = lambda: OLDEST_SERVING_LEVEL
     assert ours.accept(theirs.greeting("n1")).name == "n2"

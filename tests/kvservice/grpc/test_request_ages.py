@@ -11,7 +11,7 @@ from google.protobuf.duration_pb2 import Duration
 from kvservice.state_machine.tables import request_ids
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from redan.kv.v1 import kv_pb2
-from replication.feature_level import LEVEL_8
+from replication.feature_level import OLDEST_SERVING_LEVEL
 from tests.harness.async_waiting import until
 from tests.kvservice.grpc.every_call import METHODS, TTL, altered, call
 from tests.kvservice.grpc.local_node import WAIT_SECONDS, failure_of, serving
@@ -42,7 +42,7 @@ WRITES = {
 async def node(monkeypatch):
     monkeypatch.setattr(request_ids, "REQUESTS_MAX", IDS_MAX)
     async with serving() as (running, client):
-        running.machine.tables.feature_level.raise_to(LEVEL_8)
+        running.machine.tables.feature_level.raise_to(OLDEST_SERVING_LEVEL)
         yield running, client
 
 
@@ -130,7 +130,7 @@ async def test_blocked_retry_is_served_although_ids_are_forgotten_while_it_waits
 async def test_long_replies_of_other_clients_do_not_displace_an_id(monkeypatch):
     monkeypatch.setattr(request_ids, "BYTES_MAX", 50_000)
     async with serving() as (running, client):
-        running.machine.tables.feature_level.raise_to(LEVEL_8)
+        running.machine.tables.feature_level.raise_to(OLDEST_SERVING_LEVEL)
         await execute(client, INCR)
         await client.execute(b"RPUSH", b"jobs", *[bytes(20_000)] * 5)
         for number in range(5):
@@ -138,13 +138,6 @@ async def test_long_replies_of_other_clients_do_not_displace_an_id(monkeypatch):
         assert (await execute(client, INCR)).value.integer == 1
         assert (await failure_of(execute(client, [b"LPOP", b"jobs"], "pop 0"))).reason == "REPLY_NOT_KEPT"
         assert len((await execute(client, [b"LPOP", b"jobs"], "pop 4")).value.bulk) == 20_000
-
-
-async def test_retry_is_refused_until_every_member_can_check_its_age(node):
-    running, client = node
-    running.machine.tables.feature_level.value = running.machine.reported_level = 7
-    assert await refusal_of(execute(client, INCR, request_age=AGE)) == EXPIRED
-    assert (await execute(client, INCR)).value.integer == 1
 
 
 async def test_negative_age_is_rejected_and_any_other_is_taken(node):

@@ -7,8 +7,6 @@ import asyncio
 import pytest
 import pytest_asyncio
 
-from kvservice.commands.internal.leases import GRANT
-from kvservice.commands.internal.request_ids import ONCE, without_owner
 from kvservice.commands.internal.users import USER
 from kvservice.node.acl.checks import may_set_keys_of
 from kvservice.node.acl.rules import User
@@ -158,10 +156,6 @@ async def test_retry_of_request_that_an_old_release_stored_without_its_user_is_a
     assert results[0] == results[1]
     await users.client.execute(b"RPUSH", b"list", b"job")
     assert [response.values for response in await asyncio.gather(*pops)] == [[b"job"]] * 2
-
-
-def test_user_identity_is_removed_from_commands_sent_to_shard_that_is_not_upgraded():
-    assert without_owner([ONCE, prefix_for(b"ann") + b"id", GRANT, b"1000", b"ann"]) == [ONCE, b"id", GRANT, b"1000"]
 
 
 async def test_blocking_pops_of_two_users_with_same_idempotency_key_get_different_elements(users):

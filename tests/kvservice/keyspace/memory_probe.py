@@ -17,7 +17,6 @@ from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.keyspace.values import compact
 from kvservice.structures import Collection, Hash, List, Set, SortedSet
-from replication.feature_level import NEWEST_LEVEL
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 DAY_MS = 86_400_000
@@ -170,7 +169,7 @@ def main() -> None:
     for number in range(count):
         fill(databases[0], number)
     gc.collect()
-    meter.refresh(NEWEST_LEVEL)
+    meter.refresh()
     sys.stdout.write(f"{meter.used_bytes} {resident_bytes() - before}\n")
 
 

@@ -11,7 +11,6 @@ import pytest
 from kvservice.keyspace.access import AccessTable
 from kvservice.keyspace.memory import REFRESHES_PER_SAMPLE, MemoryMeter
 from kvservice.protocol.table import MANY_ARGUMENTS
-from replication.feature_level import LEVEL_8
 from tests.harness.inprocess import InProcess
 from tests.kvservice.keyspace.memory_probe import WORKLOADS
 
@@ -71,20 +70,14 @@ def test_long_mget_does_not_copy_a_short_string_for_each_time_that_it_is_named(o
     assert len({*map(id, reply)}) == 2
 
 
-RELEASED_BYTES = {
-    "SET key:%012d 123456": (64 + 32, 3),
-    "SET key:%012d 123456 EX 100": (64 + 32 + 24, 3),
-    "SET key:%012d " + "v" * 64: (64 + 112, 1.8),
-    "SET key:%012d " + "v" * 400 + " EX 100": (64 + 448 + 24, 1.1),
-    "SET key:%0200d " + "v" * 250: (240 + 288, 1),
-    "SETRANGE key:%012d 99 v": (64 + 64 + 112, 1),
-    "HSET key:%012d f0 value0 f1 value1 f2 value2 f3 value3 f4 value4": (64 + 96, 1.3),
-    "RPUSH key:%012d item0 item1 item2 item3 item4": (64 + 112, 1.8),
-    "RPUSH key:%012d " + " ".join(f"item{number}" for number in range(120)): (64 + 992, 1),
+COPY_BYTES = {
+    "SET key:%012d 123456": 16,
+    "SET key:%012d 123456 EX 100": 16,
+    "SET key:%012d " + "v" * 64: 16,
+    "SET key:%012d " + "v" * 400 + " EX 100": 16,
+    "SET key:%0200d " + "v" * 250: 34,
 }
-"""For the command that makes a key: what 0.6.0 counts without its dicts, and by which factor level 8 gains."""
-DICT_BYTES = 30
-"""The least that 0.6.0 measures for each key in its dicts."""
+"""For the command that makes a key: what 0.7.0 counts for the key's copy in the sorted index."""
 
 
 def fill(ours: InProcess, command: str, count: int = 2000) -> int:
@@ -94,39 +87,26 @@ def fill(ours: InProcess, command: str, count: int = 2000) -> int:
     return count
 
 
-@pytest.mark.parametrize("command", RELEASED_BYTES, ids=range(len(RELEASED_BYTES)))
-def test_keys_count_nearly_as_in_the_last_release_until_level_8(command: str, ours: InProcess) -> None:
-    meter, count = MemoryMeter(ours.databases), fill(ours, command)
-    released_bytes, gain = RELEASED_BYTES[command]
-    meter.refresh(LEVEL_8 - 1)
-    held = meter.used_bytes
-    assert released_bytes + DICT_BYTES - 8 < held / count <= released_bytes + DICT_BYTES
-    meter.refresh(LEVEL_8)
-    assert meter.used_bytes * gain <= held
-
-
-@pytest.mark.parametrize("command", [*RELEASED_BYTES][:5], ids=range(5))
-def test_key_copies_of_sorted_index_count_but_never_more_than_in_the_last_release(
-    command: str, ours: InProcess
-) -> None:
-    meter, db, count = MemoryMeter(ours.databases), ours.databases[0], fill(ours, command)
+@pytest.mark.parametrize("command", COPY_BYTES, ids=range(len(COPY_BYTES)))
+def test_key_copies_of_sorted_index_count_as_in_the_last_release(command: str, ours: InProcess) -> None:
+    meter, db = MemoryMeter(ours.databases), ours.databases[0]
+    fill(ours, command)
     plain = meter.used_bytes
     assert db.in_order(1_000_000) is not None
-    meter.refresh(LEVEL_8 - 1)
-    held = meter.used_bytes
-    meter.refresh(LEVEL_8)
-    assert min(held, plain + 9 * count + sum(map(len, db.table)) - count) <= meter.used_bytes <= held
+    meter.refresh()
+    assert meter.extra_key_bytes == COPY_BYTES[command]
     db.drop_order()
-    meter.refresh(LEVEL_8)
+    meter.refresh()
     assert meter.used_bytes == plain
 
 
-def test_count_below_level_8_follows_values_that_change_their_kind(ours: InProcess) -> None:
+def test_count_of_key_copies_follows_values_that_change_their_kind(ours: InProcess) -> None:
     meter = MemoryMeter(ours.databases)
-    fill(ours, "SET key:%012d 1")
-    meter.refresh(LEVEL_8 - 1)
+    fill(ours, "SET key:%0200d 1")
+    assert ours.databases[0].in_order(1_000_000) is not None
+    meter.refresh()
     of_counters = meter.extra_key_bytes
-    fill(ours, "SET key:%012d " + "v" * 400)
+    fill(ours, "SET key:%0200d " + "v" * 400)
     for _ in range(REFRESHES_PER_SAMPLE):
-        meter.refresh(LEVEL_8 - 1)
+        meter.refresh()
     assert meter.extra_key_bytes == of_counters - 28 - 9

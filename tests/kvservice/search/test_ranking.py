@@ -14,8 +14,6 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.search import filters, ranking
 from kvservice.search.content import unpack
 from kvservice.search.defaults import DIALECTS
-from kvservice.state_machine.tables.registry import FeatureLevel
-from replication.feature_level import OLDEST_SERVING_LEVEL
 from tests.harness.sizes import sized
 from tests.kvservice.search.indexed_node import IndexedNode
 from tests.kvservice.search.test_index_users import FORMS
@@ -141,14 +139,6 @@ def test_query_with_words_is_ranked_unless_it_has_sortby(query):
     assert node.say("CONFIG GET search-default-scorer") == {b"search-default-scorer": b"BM25STD"}
 
 
-def test_below_level_8_a_query_is_ranked_only_on_request_as_by_the_members_that_are_not_upgraded():
-    node = with_older_member(*TEXTS, level=OLDEST_SERVING_LEVEL)
-    assert [keys_found(node, query) for query in ("oar", *ASKING)] == [BY_KEY, *[BY_SCORE] * len(ASKING)]
-    assert node.say("CONFIG GET search-default-scorer") == {b"search-default-scorer": b""}
-    assert node.say("CONFIG SET search-default-scorer bm25std") == "OK"
-    assert keys_found(node, "oar") == BY_SCORE
-
-
 def drop_postings(node):
     node.say("FT.SEARCH i * LIMIT 0 0")
     node.updater().wants_words = False
@@ -187,13 +177,6 @@ def test_default_dialect_applies_on_every_node_until_it_is_removed():
 @pytest.mark.parametrize("setting", ["scorer TFIDF", "dialect 0", "dialect 4", "dialect two"])
 def test_unsupported_default_of_queries_is_refused(setting):
     assert "must be one of" in IndexedNode().say(f"CONFIG SET search-default-{setting}")
-
-
-def with_older_member(*lines, level):
-    node = IndexedNode(*lines)
-    node.machine.reported_level = node.machine.tables.of(FeatureLevel).value = level
-    node.client.is_trusted = True
-    return node
 
 
 @pytest.mark.parametrize("call", ["FT.SEARCH i oar WITHSCORES", "FT.AGGREGATE i oar ADDSCORES"])

@@ -148,8 +148,6 @@ def test_env_file_parses_the_same_with_any_line_ending_or_byte_order_mark(home: 
         ("\nREDAN_REQUIREPASS secret", "line 2 is not NAME=value"),
         ("REDAN_REQUIREPAS=secret", "did you mean REDAN_REQUIREPASS?"),
         ("redan_requirepass=secret", "did you mean REDAN_REQUIREPASS?"),
-        ("REDAN_SHARD_WAITS_AT_START=no", "has been removed; leave it out, and run `redan ctl shard serve`"),
-        ("REDAN_COMPILED=no", "has been removed; leave it out"),
         ("REDAN_CRASH_POINT=x", "set it in the environment"),
     ],
 )

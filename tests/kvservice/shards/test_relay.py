@@ -5,20 +5,19 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 import pytest
-from msgspec import structs
 
 from kvservice.commands.internal import request_ids
 from kvservice.commands.internal.feature_level import raising
 from kvservice.commands.internal.shard_plans import GOAL
+from kvservice.commands.internal.transactions import EXEC, LEADER_WATCH, LEADER_WATCH_MORE, WATCH, WATCH_MORE
 from kvservice.errors import DeadlinePassed, Moved, ShuttingDown
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.protocol.reply import NULL_ARRAY, OK, QUEUED, ErrorReply
 from kvservice.protocol.session import Routing
 from kvservice.shards import relay_messages
-from kvservice.shards.relay import Round
+from kvservice.shards.relay import Relay, Round
 from kvservice.shards.relay_messages import REPLY, REQUEST
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
-from kvservice.state_machine.tables.retries import as_retry
 from kvservice.state_machine.tables.scripts import script_digest
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from tests.kvservice.shards.fake_shards import Network, Node
@@ -78,12 +77,6 @@ class Cluster(Network):
             node.replica.watches.tidy()
         self.settle()
         return [len(node.machine.leader_watches) + len(node.machine.tables.of(WatchTable)) for node in self.by_number]
-
-    def hold_level(self, number: int) -> None:
-        """Put a shard back to the level below 8, and let the others learn of it."""
-        machine = self.by_number[number].machine
-        machine.reported_level = machine.tables.feature_level.value = 7
-        self.run(3)
 
     def cut(self, number: int) -> None:
         """End the link from shard 0 to another shard."""
@@ -291,14 +284,21 @@ def test_optimistic_transaction_on_any_shard_takes_one_entry_and_none_without_a_
         assert len(owner.payloads()) - before == entries
 
 
-@pytest.mark.parametrize("older", [0, 1], ids=["the client's shard", "the owner"])
 @pytest.mark.parametrize("inside", ["INCR b", "GET b"])
-def test_watch_works_between_shards_of_different_levels(cluster: Cluster, older: int, inside: str) -> None:
-    cluster.hold_level(older)
+def test_watch_that_0_7_0_relays_with_the_replicated_commands_is_kept_on_the_leader(cluster, inside, monkeypatch):
+    names = {LEADER_WATCH: WATCH, LEADER_WATCH_MORE: WATCH_MORE, EXEC.reading: EXEC.writing}
+    request_of = Relay._request_of
+
+    def as_released(*args):
+        request = request_of(*args)
+        request.commands = [[names.get(name, name), *rest] for name, *rest in request.commands]
+        return request
+
+    monkeypatch.setattr(Relay, "_request_of", as_released)
     client = cluster.client()
     for written, is_broken in (("{b}3", False), ("b", True), ("{b}2", True)):
         assert client("WATCH b", "WATCH {b}2") == [OK, OK]
-        assert len(cluster.by_number[1].machine.tables.of(WatchTable)) == older
+        assert len(cluster.by_number[1].machine.leader_watches) == 1
         cluster.client(2)(f"SET {written} 7")
         reply = client("MULTI", inside, "EXEC")[-1]
         assert reply is NULL_ARRAY if is_broken else isinstance(reply, list)
@@ -481,14 +481,11 @@ def test_write_with_idempotency_key_is_applied_once_when_retried_across_shards_a
         cluster.move(b=number)
 
 
-def test_retry_is_not_relayed_to_a_shard_that_would_take_it_for_a_new_request(cluster: Cluster) -> None:
-    client = cluster.client()
-    client.session.is_trusted = True
-    command = request_ids.wrapped(cluster.home.machine.table, as_retry(b"id", 1, 0), [b"INCR", b"c"])
-    report_of = cluster.home.map.report_of
-    cluster.home.map.report_of = lambda number: (report := report_of(number)) and structs.replace(report, level=7)
-    client.node.replica.connections.submit(client.session, [command], None)
-    assert client() == ["UNKNOWN"]
+def test_nothing_is_relayed_to_a_shard_before_it_has_reported_its_level(cluster: Cluster, monkeypatch) -> None:
+    client, report_of = cluster.client(), cluster.home.map.report_of
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.home.map, "report_of", lambda number: None if number == 2 else report_of(number))
+        assert client("INCR c", seconds=6) == ["CLUSTERDOWN"]
     assert client("GET c") == [None]
 
 

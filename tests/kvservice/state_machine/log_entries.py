@@ -326,6 +326,7 @@ class EntriesOfLevel4(Entries):
             "redan.needs.newer.version.6": lambda: raising(6),
             "redan.needs.newer.version.7": lambda: raising(7),
             "redan.needs.newer.version.8": lambda: raising(8),
+            "redan.needs.newer.version.9": lambda: raising(9),
             "redan.time.ahead": lambda: words("REDAN.TIME.AHEAD 1"),
             "redan.lease.grant": lambda: [b"REDAN.LEASE.GRANT", self.pick([b"3000", b"30000"]), *self._owner()],
             "redan.lease.borrow": lambda: [b"REDAN.LEASE.BORROW", self._lease()],

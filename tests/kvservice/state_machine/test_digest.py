@@ -15,8 +15,8 @@ from kvservice.keyspace.slots import SLOTS
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.state_machine import digest
+from kvservice.state_machine.behaviour_levels import DIGEST_SKIPS_LONG_LISTS
 from kvservice.state_machine.machine import Machine
-from replication.feature_level import LEVEL_8
 from tests.harness.colliding_keys import colliding_key
 from tests.harness.sizes import sized
 
@@ -329,5 +329,9 @@ def test_rotation_of_data_checksum_is_that_of_the_release_and_does_not_depend_on
     monkeypatch.setattr(key_table, "BUCKET_KEYS_MAX", bucket_keys)
     databases = varied_databases()
     expire_slice(databases, START_MS, 500)
-    assert rotation_of(databases, LEVEL_8 - 1) == ROTATION_OF_0_6_0
-    assert rotation_of(databases, LEVEL_8) == rotation_of(usual, LEVEL_8) != ROTATION_OF_0_6_0
+    assert rotation_of(databases, DIGEST_SKIPS_LONG_LISTS - 1) == ROTATION_OF_0_6_0
+    assert (
+        rotation_of(databases, DIGEST_SKIPS_LONG_LISTS)
+        == rotation_of(usual, DIGEST_SKIPS_LONG_LISTS)
+        != ROTATION_OF_0_6_0
+    )

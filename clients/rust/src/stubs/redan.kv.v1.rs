@@ -17,7 +17,7 @@ pub struct ResponseHeader {
     /// restored or recovered, or has shards, adds a constant to the indexes in headers and watches.
     #[prost(uint64, tag = "4")]
     pub index: u64,
-    /// The feature level of the cluster, which never falls. Servers before 0.7.0 leave it at 0.
+    /// The feature level of the cluster, which never falls.
     #[prost(uint32, tag = "5")]
     pub feature_level: u32,
 }

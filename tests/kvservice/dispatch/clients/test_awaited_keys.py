@@ -3,9 +3,9 @@
 import pytest
 
 from kvservice.errors import Overloaded
+from kvservice.state_machine.behaviour_levels import AWAITED_KEYS_ARE_LIMITED
 from kvservice.state_machine.tables import blocked_clients
 from kvservice.state_machine.tables.blocked_clients import QUEUE_BYTES, QUEUED_BYTES
-from replication.feature_level import LEVEL_8, OLDEST_SERVING_LEVEL
 from tests.kvservice.dispatch.forwarding.test_follower_behind import Scene
 from tests.kvservice.dispatch.forwarding.test_outdated_node_state import install_snapshot
 
@@ -14,7 +14,9 @@ def pop_of(prefix):
     return f"BLPOP {' '.join(f'{prefix}{number}' for number in range(60))} 0"
 
 
-@pytest.mark.parametrize(("level", "is_refused"), [(OLDEST_SERVING_LEVEL, False), (LEVEL_8, True)])
+@pytest.mark.parametrize(
+    ("level", "is_refused"), [(AWAITED_KEYS_ARE_LIMITED - 1, False), (AWAITED_KEYS_ARE_LIMITED, True)]
+)
 def test_pop_on_too_many_keys_is_refused_until_other_clients_are_served(level, is_refused, monkeypatch):
     monkeypatch.setattr(blocked_clients, "KEYS_BYTES_MAX", 110 * (QUEUE_BYTES + QUEUED_BYTES))
     scene = Scene(level)

@@ -33,9 +33,8 @@ def pieces_of(rng: Random) -> list[tuple[int, list[str]]]:
     return pieces
 
 
-def observed(level: int, setup: list[str], pieces: list[tuple[int, list[str]]]) -> list[object]:
+def observed(setup: list[str], pieces: list[tuple[int, list[str]]]) -> list[object]:
     node = FakeNode(key_bytes_max=128)
-    node.machine.reported_level = level
     peers = [node.peer(), node.peer()]
     node.run(peers[0], *setup or ["PING"])
     seen: list[object] = []
@@ -50,14 +49,13 @@ def observed(level: int, setup: list[str], pieces: list[tuple[int, list[str]]]) 
     return [*seen, [*node.machine.databases[0].items()], [each.calls for each in counted]]
 
 
-@pytest.mark.parametrize("level", [7, 8])
 @pytest.mark.parametrize("setup", SETUPS)
 @pytest.mark.parametrize("seed", range(2))
-def test_random_transactions_get_the_same_replies_with_and_without_shortcuts(level: int, setup: str, seed: int) -> None:
+def test_random_transactions_get_the_same_replies_with_and_without_shortcuts(setup: str, seed: int) -> None:
     pieces = pieces_of(Random(seed))
     with patch("kvservice.dispatch.admission.shortcuts.Shortcuts.are_open", lambda _self: False):
-        expected = observed(level, SETUPS[setup], pieces)
-    for ours, theirs in zip(observed(level, SETUPS[setup], pieces), expected, strict=True):
+        expected = observed(SETUPS[setup], pieces)
+    for ours, theirs in zip(observed(SETUPS[setup], pieces), expected, strict=True):
         assert ours == theirs
 
 

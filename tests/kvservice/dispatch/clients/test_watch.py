@@ -13,7 +13,6 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import NULL_ARRAY, OK
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.watched_keys import WatchTable
-from replication.feature_level import NEWEST_LEVEL
 from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.harness.several_clients import SEVERAL, play
 from tests.kvservice.commands.makers import KEYS
@@ -76,18 +75,20 @@ def test_random_watch_and_multi_commands_from_three_clients_match_redis() -> Non
     assert sum(count for start, count in seen.items() if start[:1] == b"*") > 100
 
 
-@pytest.fixture(params=[7, NEWEST_LEVEL], ids="level {}".format)
-def node(request: pytest.FixtureRequest) -> FakeNode:
-    node = FakeNode()
-    node.machine.reported_level = request.param
-    return node
-
-
-only_replicated = pytest.mark.parametrize("node", [7], indirect=True)
+@pytest.fixture
+def node() -> FakeNode:
+    return FakeNode()
 
 
 def table_of(node: FakeNode) -> WatchTable:
-    return node.machine.leader_watches if node.machine.level > 7 else node.machine.tables.of(WatchTable)
+    return node.machine.leader_watches
+
+
+def trusted_peer(node: FakeNode):
+    """Return a client that may send the commands of replicated watches, as a member of 0.7.0 does."""
+    peer = node.peer()
+    peer.is_trusted = True
+    return peer
 
 
 def settle(node: FakeNode) -> None:
@@ -114,48 +115,30 @@ def test_watch_is_released_by_exec_discard_reset_unwatch_and_disconnect(node: Fa
     assert node.machine.tables.digest == 0
 
 
-@only_replicated
-def test_failed_attempt_to_unwatch_keys_is_retried(node: FakeNode) -> None:
-    peer = node.peer()
-    node.run(peer, "WATCH a")
-    node.lead("n2", 2)
-    node.replica.admitter.transactions.end(peer)
-    node.turn()
-    node.now_s += 100
-    node.fire_timers()
-    settle(node)
-    assert len(table_of(node)) == 1
-    node.lead("n1", 3, is_leader=True)
-    node.now_s += 100
-    node.replica.watches.tidy()
-    settle(node)
-    assert len(table_of(node)) == 0
-
-
-@only_replicated
-def test_restarted_node_removes_watches_from_before_restart(node: FakeNode) -> None:
+def test_restarted_node_removes_replicated_watches_from_before_restart(node: FakeNode) -> None:
+    replicated = node.machine.tables.of(WatchTable)
     node.replica.begin_incarnation("n1", 1)
-    node.run(node.peer(), "WATCH a")
+    node.run(trusted_peer(node), f"REDAN.WATCH {node.replica.ids.new_name().decode()} a")
+    assert len(replicated) == 1
     node.replica.begin_incarnation("n1", 2)
-    peer = node.peer()
-    node.run(peer, "WATCH b")
     node.now_s += 2
     node.replica.watches.tidy()
     settle(node)
-    assert len(table_of(node)) == 1
-    assert node.run(peer, "MULTI", "PING", "EXEC")[-1] != NULL_ARRAY
+    assert len(replicated) == 0
 
 
-def test_leader_removes_watches_of_node_that_stays_down(node: FakeNode) -> None:
+@pytest.mark.parametrize("is_replicated", [False, True])
+def test_leader_removes_watches_of_node_that_stays_down(node: FakeNode, is_replicated: bool) -> None:
     machine = node.machine
+    table = machine.tables.of(WatchTable) if is_replicated else table_of(node)
     machine.begin_entry(1, 1, 1, b"")
-    table_of(node).watch(b"gone/7/1", machine.databases[0], [b"a"])
+    table.watch(b"gone/7/1", machine.databases[0], [b"a"])
     machine.end_entry()
     for seconds, left in ((2.0, 1), (9.0, 1), (2.0, 0)):
         node.now_s += seconds
         node.replica.watches.tidy()
         settle(node)
-        assert len(table_of(node)) == left
+        assert len(table) == left
 
 
 def test_exec_aborts_when_its_watch_is_missing(node: FakeNode) -> None:
@@ -165,20 +148,17 @@ def test_exec_aborts_when_its_watch_is_missing(node: FakeNode) -> None:
     assert node.run(peer, "MULTI", "SET a 1", "EXEC", "EXISTS a")[-2:] == [NULL_ARRAY, 0]
 
 
-@only_replicated
 @pytest.mark.parametrize("written", ["a", "b", "other"])
-@pytest.mark.parametrize("inside", ["SET c 1", "GET c", "EVAL return(1) 0"])
-def test_watch_that_is_open_when_the_level_rises_goes_on(node: FakeNode, written: str, inside: str) -> None:
-    peer, replicated = node.peer(), table_of(node)
-    node.run(peer, "WATCH a")
-    node.machine.reported_level = NEWEST_LEVEL
-    node.run(peer, "WATCH b")
+@pytest.mark.parametrize("inside", ["REDAN.EXEC w/1/1 2 GET c", "REDAN.EXEC.SCRIPTED w/1/1 3 EVAL return(1) 0"])
+def test_replicated_watch_of_a_released_member_goes_on(node: FakeNode, written: str, inside: str) -> None:
+    peer = trusted_peer(node)
+    assert node.run(peer, "REDAN.WATCH w/1/1 a", "REDAN.WATCH.MORE w/1/1 b") == [OK, OK]
     node.run(node.peer(), f"SET {written} 1")
-    node.send(peer, "MULTI", inside, "EXEC")
+    node.send(peer, inside)
     settle(node)
-    assert (peer.taken()[-1] is NULL_ARRAY) == (written != "other")
-    node.run(peer, "WATCH a")
-    assert (len(replicated), len(node.machine.leader_watches)) == (0, 1)
+    [reply] = peer.taken()
+    assert isinstance(reply, list) if written == "other" else reply is NULL_ARRAY
+    assert len(node.machine.tables.of(WatchTable)) == 0
 
 
 def test_watched_key_count_grows_with_watch_and_resets_at_exec(node: FakeNode) -> None:
@@ -230,11 +210,9 @@ def test_watch_on_expired_key_behaves_the_same_whether_or_not_key_was_already_re
     assert mirror.is_equal(node.machine)
 
 
-@only_replicated
-def test_snapshot_preserves_watched_keys(node: FakeNode) -> None:
-    peer, broken = node.peer(), node.peer()
-    node.run(peer, "SET k 1", "WATCH k nosuch")
-    node.run(broken, "WATCH j")
+def test_snapshot_preserves_replicated_watches(node: FakeNode) -> None:
+    peer = trusted_peer(node)
+    node.run(peer, "SET k 1", "REDAN.WATCH w/1/1 k nosuch", "REDAN.WATCH w/1/2 j", "REDAN.WATCH w/1/3 k")
     node.run(node.peer(), "SET j 1")
     walk = node.machine.begin_walk()
     fresh = Machine(node.machine.table, 16, node.machine.context._random_source_for)
@@ -245,6 +223,6 @@ def test_snapshot_preserves_watched_keys(node: FakeNode) -> None:
     assert fresh.tables.digest == node.machine.tables.digest != 0
     node.machine.replace_by(fresh)
     assert node.machine.databases[0].watches is not None
-    assert node.run(broken, "MULTI", "PING", "EXEC")[-1] is NULL_ARRAY
     node.run(node.peer(), "SET nosuch 1")
-    assert node.run(peer, "MULTI", "PING", "EXEC")[-1] is NULL_ARRAY
+    replies = node.run(peer, *(f"REDAN.EXEC w/1/{number} 2 EXISTS k" for number in (1, 2, 3)))
+    assert replies == [NULL_ARRAY, NULL_ARRAY, [1]]

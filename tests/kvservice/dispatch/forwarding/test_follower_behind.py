@@ -31,7 +31,6 @@ class Scene:
     def __init__(self, level=NEWEST_LEVEL, *, sends_batches=True):
         self.cluster = cluster = cluster_led_by_n1(sends_batches=sends_batches)
         for node in cluster.nodes.values():
-            node.machine.reported_level = level
             node.machine.tables.of(FeatureLevel).raise_to(level)
         cluster.settle()
         self.follower = cluster.nodes["n2"]

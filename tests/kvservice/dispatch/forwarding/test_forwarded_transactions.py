@@ -58,20 +58,6 @@ def test_watch_on_follower_detects_write_made_through_another_node(cluster: Fake
         assert is_null(say(cluster, "n2", watching, "MULTI", "PING", "EXEC")[-1]) == is_broken
 
 
-def test_replicated_watch_survives_leader_change(cluster: FakeCluster) -> None:
-    for node in cluster.nodes.values():
-        node.machine.reported_level = 7
-    watching, unchanged = cluster.nodes["n2"].peer(), cluster.nodes["n2"].peer()
-    say(cluster, "n2", watching, "WATCH k")
-    say(cluster, "n2", unchanged, "WATCH j")
-    say(cluster, "n1", cluster.nodes["n1"].peer(), "SET k 1")
-    cluster.elect("n3")
-    cluster.tell_all()
-    cluster.settle()
-    assert is_null(say(cluster, "n2", watching, "MULTI", "SET k 2", "EXEC")[-1])
-    assert say(cluster, "n2", unchanged, "MULTI", "GET k", "EXEC")[-1] == [b"1"]
-
-
 def test_forwarded_exec_returns_single_unknown_error_when_leader_connection_is_lost(cluster: FakeCluster) -> None:
     peer = cluster.nodes["n2"].peer()
     cluster.nodes["n2"].send(peer, "MULTI", "INCR k", "INCR k", "EXEC")

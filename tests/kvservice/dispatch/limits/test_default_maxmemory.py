@@ -13,7 +13,7 @@ from kvservice.settings.config import GB, MB, EvictionPolicy
 from kvservice.state_machine.tables.registry import FeatureLevel, StateTables
 from kvservice.state_machine.tables.voter_memory import VoterMemoryTable
 from replication.core.membership import Configuration
-from replication.feature_level import LEVEL_8, OLDEST_SERVING_LEVEL
+from replication.feature_level import OLDEST_SERVING_LEVEL
 from tests.kvservice.fake_node import FakeNode, texts
 
 TINY = 112 * MB
@@ -38,11 +38,10 @@ def shown_limit(node: FakeNode) -> int:
     return int(config[b"maxmemory"])
 
 
-def member(reported: dict[str, int], level: int = LEVEL_8, learners: tuple[str, ...] = ()) -> FakeNode:
+def member(reported: dict[str, int], learners: tuple[str, ...] = ()) -> FakeNode:
     """Return the leader of n1, n2 and n3, which has 1 GiB."""
     node = FakeNode(process_memory_max=GB)
-    node.machine.reported_level = level
-    node.machine.tables.of(FeatureLevel).raise_to(level)
+    node.machine.tables.of(FeatureLevel).raise_to(OLDEST_SERVING_LEVEL)
     node.this_node.members = node.this_node.members._replace(memory_limit_of=lambda name: reported.get(name, 0))
     node.members.configuration_changed(Configuration(("n1", "n2", "n3"), learners=learners), 0)
     tick(node)
@@ -94,12 +93,11 @@ def test_writes_are_checked_once_the_room_is_no_longer_ample() -> None:
     assert node.replica.status.maxmemory == GB + 2 * MB
 
 
-@pytest.mark.parametrize("level", [OLDEST_SERVING_LEVEL, LEVEL_8])
-def test_smallest_voter_limits_a_larger_leader_and_is_logged_only_from_level_8(level: int) -> None:
-    node = member({"n2": 2 * GB, "n3": TINY}, level)
+def test_smallest_voter_limits_a_larger_leader_and_is_logged() -> None:
+    node = member({"n2": 2 * GB, "n3": TINY})
     assert OOM in fill(node)
     tick(node)
-    assert sum(VOTER_MEMORY in payload for payload in node.payloads()) == (level == LEVEL_8)
+    assert sum(VOTER_MEMORY in payload for payload in node.payloads()) == 1
 
 
 def test_learner_counts_only_once_it_votes() -> None:

@@ -10,7 +10,6 @@ from kvservice.commands.streams import repeats
 from kvservice.settings.size_limits import GRPC_MESSAGE_BYTES
 from kvservice.state_machine.speculation import Speculation
 from kvservice.state_machine.tables.registry import FeatureLevel
-from replication.feature_level import OLDEST_SERVING_LEVEL
 from tests.kvservice.dispatch.limits.test_predicted_growth import CALLING, MB, SMALL_NODE
 from tests.kvservice.dispatch.slicing.long_work import next_slices
 from tests.kvservice.fake_node import FakeNode, texts
@@ -59,8 +58,8 @@ def test_reply_that_repeats_too_much_is_refused_and_nothing_changes(kind, form):
 @pytest.mark.parametrize("kind", REPEATING)
 def test_reply_that_repeats_much_is_given_as_released_below_level_8(kind):
     node = FakeNode()
-    node.machine.tables.of(FeatureLevel).raise_to(OLDEST_SERVING_LEVEL)
-    assert node.machine.tables.level == OLDEST_SERVING_LEVEL
+    node.machine.tables.of(FeatureLevel).raise_to(7)
+    assert node.machine.tables.level == 7
     peer = node.peer()
     for line in (*DATA, REPEATING[kind]):
         node.send(peer, line)

@@ -7,7 +7,6 @@ import pytest
 
 from kvservice.http.api.leases import NAMES_MAX, PAGE_BYTES
 from redan.kv.v1 import kv_pb2
-from tests.harness.process import NodeProcess
 from tests.harness.shard_processes import ShardProcesses
 from tests.kvservice.http.api.calling import http_of, refusal
 from tests.kvservice.http.api.locking import locker_of
@@ -63,14 +62,6 @@ def test_http_lease_list_selects_the_holders_of_locks_or_one_lease(http, locker)
     assert found == [granted[0:6:2], granted[6::2]]
     assert [lease["id"] for lease in leases_of(http, f"id={granted[3]}")] == [granted[3]]
     assert leases_of(http, "id=1") == []
-
-
-def test_http_lease_list_finds_locks_and_counts_their_waiters_below_feature_level_8(tmp_path):
-    with NodeProcess(tmp_path, "--feature-level-max", "7") as node, locker_of(node) as locker, http_of(node) as http:
-        holder = [locker.lease() for _ in range(3)][-1]
-        token = locker.lock(b"report", holder, waiting=1)
-        found = [lease for page in pages(http, "/v1/leases", with_locks=True, limit=2) for lease in page["leases"]]
-        assert [lease["locks"] for lease in found] == [[{"name": "report", "token": token, "waiting": 1}]]
 
 
 def test_http_lease_list_truncates_keys_and_locks_but_counts_all(http, locker):

@@ -8,10 +8,10 @@ from kvservice.commands.internal.feature_level import raising
 from kvservice.commands.internal.request_ids import ONCE
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import ErrorReply
+from kvservice.state_machine.behaviour_levels import RETRIES_HAVE_AGES
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables import request_ids, retries
 from kvservice.state_machine.tables.retries import as_retry
-from replication.feature_level import LEVEL_8, OLDEST_SERVING_LEVEL
 from tests.kvservice.shards.test_mover import SLOT, Shards
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
 from tests.kvservice.state_machine.test_time_ahead import YEAR_MS, Log
@@ -93,22 +93,24 @@ def test_retries_run_again_soon_after_the_time_is_set_back():
 
 @pytest.mark.parametrize(("has_forgotten", "result"), [(False, 1), (True, EXPIRED)])
 def test_ids_that_were_forgotten_before_an_upgrade_count(has_forgotten, result):
-    log = log_at(OLDEST_SERVING_LEVEL)
+    log = log_at(RETRIES_HAVE_AGES - 1)
     increment(log, b"a")
     if has_forgotten:
         overflow(log)
-    log.run(raising(LEVEL_8))
+    log.run(raising(RETRIES_HAVE_AGES))
     assert (increment(log, b"a", 1), increment(log, b"b", 1)) == (result, result)
 
 
 def test_long_replies_displace_ids_in_the_entries_of_earlier_levels():
-    log = log_at(OLDEST_SERVING_LEVEL)
+    log = log_at(RETRIES_HAVE_AGES - 1)
     increment(log, b"a")
     log.say(*(line for name in "bc" for line in (f"SET k {'x' * 1250}", f"REDAN.ONCE {name} GETDEL k")))
     assert increment(log, b"a") == 2
 
 
-@pytest.mark.parametrize(("source_level", "target_ahead_ms"), [(OLDEST_SERVING_LEVEL, 0), (LEVEL_8, 0), (LEVEL_8, 900)])
+@pytest.mark.parametrize(
+    ("source_level", "target_ahead_ms"), [(RETRIES_HAVE_AGES - 1, 0), (RETRIES_HAVE_AGES, 0), (RETRIES_HAVE_AGES, 900)]
+)
 def test_id_that_a_shard_has_forgotten_stays_forgotten_when_its_slot_moves(source_level, target_ahead_ms):
     shards = Shards(is_prepared=False)
     source, target = shards
@@ -116,15 +118,15 @@ def test_id_that_a_shard_has_forgotten_stays_forgotten_when_its_slot_moves(sourc
     target.driver.now_ms += target_ahead_ms
     target.do(*raising(source_level))
     shards.prepare()
-    if source_level == LEVEL_8:
+    if source_level == RETRIES_HAVE_AGES:
         source.do(ONCE, as_retry(b"retried", 1, source.driver.now_ms), "INCR", "a")
     for name in ("forgotten", *"xyz"):
         source.do(ONCE, name, "INCR", "a" if name == "forgotten" else "b")
     shards.plan({SLOT: 1})
     shards.finish()
-    target.do(*raising(LEVEL_8))
+    target.do(*raising(RETRIES_HAVE_AGES))
     assert result_of(target.do(ONCE, as_retry(b"forgotten", 100, target.driver.now_ms), "INCR", "a")) == EXPIRED
-    if source_level == LEVEL_8:
+    if source_level == RETRIES_HAVE_AGES:
         assert result_of(target.do(ONCE, "retried", "INCR", "a")) == NOT_KEPT
     target.driver.now_ms += 2000
     assert target.do(ONCE, as_retry(b"new", 1000, target.driver.now_ms), "INCR", "{a}new") == 1

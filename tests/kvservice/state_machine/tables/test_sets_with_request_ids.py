@@ -11,11 +11,12 @@ from kvservice.commands.internal.request_ids import GROWING, ONCE
 from kvservice.dispatch.admission.shortcuts import Shortcuts
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
+from kvservice.state_machine.behaviour_levels import RETRIES_HAVE_AGES
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables import request_ids, retries
 from kvservice.state_machine.tables.registry import FeatureLevel
 from kvservice.state_machine.tables.request_ids import Answer, prefix_for
-from replication.feature_level import LEVEL_8, NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.kvservice.fake_node import FakeNode, texts
 from tests.kvservice.state_machine.test_snapshot_equivalence import START_MS, keys_of
 
@@ -71,7 +72,7 @@ def test_writes_with_request_ids_leave_the_released_state_on_leader_and_follower
     for index in range(1, 101):
         if index % 5 == 1:
             owners = rng.sample(OWNERS, rng.randint(1, 3))
-        db, commands = rng.randrange(2), [random_write(rng, owners, level >= LEVEL_8) for _ in range(10)]
+        db, commands = rng.randrange(2), [random_write(rng, owners, level >= RETRIES_HAVE_AGES) for _ in range(10)]
         payload = encode_commands([[b"SELECT", b"%d" % db], *commands])
         for machine in machines:
             machine.begin_entry(index, 1, START_MS + index, payload)
