@@ -56,7 +56,7 @@ def reads_behind_an_entry_that_was_proposed_before() -> Iterator[None]:
 @contextmanager
 def revives_a_forgotten_watch() -> Iterator[None]:
     """A second WATCH creates the watch anew that the leader has forgotten."""
-    with edited(ClientWatches, "command", "is_first=is_first", "is_first=True"):
+    with edited(ClientWatches, "command", "LEADER_WATCH if is_first", "LEADER_WATCH if True"):
         yield
 
 
