@@ -17,7 +17,7 @@ from kvservice.commands.base.declare import REFUSED
 from kvservice.commands.generic.keys import destination_database
 from kvservice.commands.internal import import_record
 from kvservice.commands.internal.import_record import BATCH, PACKED, failures_in, may_be_packed
-from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE, REPLAY, STAGE
+from kvservice.commands.internal.importing import FIRST, KEYS, LAST, PIECE, RELEASE, REPLACE, REPLAY, STAGE
 from kvservice.commands.internal.shard_copies import HOLD as HOLD_PLAN
 from kvservice.commands.internal.transactions import composed
 from kvservice.documents import spelling
@@ -169,10 +169,8 @@ class MigrationService:
         flags = FIRST * request.first | LAST * request.last
         if not (staging := request.staging_key):
             expired, refusals = await self._store(request, context, PIECE, flags, request.record)
-        elif len(staging) > TEXT_BYTES_MAX or request.importer or request.hold_deadlines:
-            raise InvalidField(
-                "staging_key", f"must be at most {TEXT_BYTES_MAX} bytes long, and excludes importer and hold_deadlines"
-            )
+        elif len(staging) > TEXT_BYTES_MAX or request.importer:
+            raise InvalidField("staging_key", f"must be at most {TEXT_BYTES_MAX} bytes long, and excludes importer")
         else:
             expired, refusals = await self._store(request, context, STAGE, flags, request.record, staging)
         return pb.ImportPieceResponse(expired=expired, refusals=refusals)
@@ -185,8 +183,10 @@ class MigrationService:
         flags: int,
         *data: bytes,
     ) -> tuple[int, list[pb.Refusal]]:
+        if request.hold_deadlines:
+            raise InvalidField("hold_deadlines", "is no longer supported; use `redan import` of the cluster's version")
         config = self._backend.config
-        flags |= REPLACE * request.replace | HOLD * request.hold_deadlines
+        flags |= REPLACE * request.replace
         args = [name, b"%d" % flags, b"%d" % config.key_bytes_max, b"%d" % config.value_bytes_max, *data]
         if request.importer:
             batch = _batch(request.importer, pb.ImportProgress(), 0, BATCH.growing, [args])

@@ -12,11 +12,9 @@ from typing import Any
 import pytest
 import redis
 
+from kvservice.commands.internal.held_deadlines import held
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.migration.target import Target
-from redan.migration.v1 import migration_pb2 as pb
 from tests.harness import oracle
-from tests.harness.backups import endpoint_of
 from tests.harness.cluster_processes import free_ports
 from tests.harness.oracle import REDIS_7_2, REDIS_8_8, VALKEY_9_1
 from tests.harness.process import NodeProcess
@@ -246,10 +244,8 @@ def test_aof_import_routes_commands_to_shards_and_rejects_cross_slot_commands(
 @pytest.mark.nightly
 def test_cli_reactivates_ttls_suspended_during_import_on_all_shards(node: Node, shards: ShardProcesses) -> None:
     keys = [shards.key_on(number, "held") for number in (0, 1)]
-    for process, key in zip(shards.nodes(), keys, strict=True):
-        record = b"\xfc%b\0%c%b\x01v" % ((4_000_000_000_000).to_bytes(8, "little"), len(key), key.encode())
-        with Target([endpoint_of(process)]) as target:
-            target.call("ImportKeys", pb.ImportKeysRequest(records=record, hold_deadlines=True))
+    for key in keys:
+        node("SET", key, "v", "PXAT", held(4_000_000_000_000))
     assert node.redan("import", "--release-deadlines").code == 0
     assert [node("PEXPIRETIME", key) for key in keys] == [4_000_000_000_000] * 2
 

@@ -46,7 +46,7 @@ def _token(version: int, size: int = 13) -> str:
 
 
 ANY: Final = (
-    "first flush hold_deadlines last ordered refused replace "
+    "first flush last ordered refused replace "
     "batch_id count delta force highest if_all_absent if_absent if_present keep_ttl keys_only offset persist rank "
     "return_previous reverse stop with_attached with_previous with_values resume snapshot_index size_bytes log_index "
     "oldest_snapshot_index"
@@ -72,6 +72,7 @@ BY_NAME: Final[dict[str, list[tuple[object, str]]]] = {
     "request_id": [("x" * 65, "request_id"), ("\u00e9" * 33, "request_id")],
     "request_age": [(Duration(seconds=-1), "request_age")],
     "importer": [("x" * 65, "importer")],
+    "hold_deadlines": [(True, "hold_deadlines")],
     "progress": [
         (ImportProgress(source_id="x" * 4097), "progress.source_id"),
         (ImportProgress(position="x" * 4097), "progress.position"),

@@ -116,7 +116,7 @@ class MigrationServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReleaseDeadlines(self, request, context):
-        """Restores the real expiry times of some keys that were imported with hold_deadlines, and deletes those that have
+        """Restores the real expiry times of some keys that an unfinished import has held, and deletes those that have
         expired.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
