@@ -23,7 +23,7 @@ from bench.lib.clusters import RedanCluster
 from bench.lib.report import ROOT, TOOLS
 from bench.lib.resp_client import RespClient
 from bench.soak import documents, loads
-from bench.soak.samples import GROWTH_MAX, Sample, growth_in, picture, sample
+from bench.soak.samples import Sample, growth_in, picture, sample, variation_in
 
 JOBS_PER_SECOND: Final = 50
 SAMPLE_SECONDS: Final = 1.0
@@ -133,12 +133,7 @@ class Soak:
         yield from growth_in(settled)
         for node in self._cluster.numbers:
             own = [each for each in settled if each.node == node]
-            memory = [each.memory_mib for each in own]
-            warm = [each.memory_mib for each in own if not self._is_warming_up(each)]
-            lowest = f"{min(memory):.0f} after a restart"
-            print(f"node {node}: {min(warm):.0f} to {max(memory):.0f} MiB after the warm-up, and at least {lowest}")
-            if max(memory) > GROWTH_MAX * min(warm):
-                yield f"the memory of node {node} has varied by more than {GROWTH_MAX - 1:.0%}"
+            yield from variation_in(node, own, self._is_warming_up)
             lines = (self._cluster.folder / f"log{node}").read_text(errors="replace").splitlines()
             yield from [f"node {node} logged {line}" for line in lines if any(word in line for word in DEFECTS)][:3]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +16,7 @@ MIB: Final = 1024 * 1024
 GROWTH_MAX: Final = 1.1
 SLACK: Final = {"memory_mib": 0, "descriptors": 8, "disk_mib": 128, "backlog": 1000}
 """By how much each value may grow beyond GROWTH_MAX. The log grows and shrinks by whole segments."""
+ALLOCATED_SCRIPT: Final = Path(__file__).with_name("allocated.py")
 COLOURS: Final = ("#1f77b4", "#d62728", "#2ca02c")
 WIDTH, HEIGHT, MARGIN = 900, 220, 50
 
@@ -25,6 +27,9 @@ class Sample(NamedTuple):
     seconds: float
     node: int
     memory_mib: float
+    """Resident."""
+    allocated_mib: float
+    is_saving: bool
     descriptors: int
     disk_mib: float
     backlog: int
@@ -39,6 +44,11 @@ def sample(seconds: float, node: int, pid: int, port: int, folder: Path) -> Samp
         if client.call(b"SET", b"probe", b"x") != b"OK":
             raise RuntimeError("the node takes no writes")
         write_ms = 1000 * (perf_counter() - began_s)
+        allocated = folder.with_suffix(".allocated")
+        allocated.unlink(missing_ok=True)
+        # The node runs the script before its next Python code, and so before it answers INFO.
+        sys.remote_exec(pid, ALLOCATED_SCRIPT)
+        is_saving = client.info(b"persistence")["rdb_bgsave_in_progress"] == "1"
         memory = client.info(b"memory")
         keys = dict(part.split("=") for part in client.info(b"keyspace")["db0"].split(","))
     backlog = int(memory["lazyfree_pending_objects"]) + int(keys["expires"]) + int(keys["subexpiry"])
@@ -47,7 +57,29 @@ def sample(seconds: float, node: int, pid: int, port: int, folder: Path) -> Samp
         with suppress(FileNotFoundError):
             disk_bytes += file.stat().st_size
     descriptors = len(os.listdir(f"/proc/{pid}/fd"))
-    return Sample(seconds, node, int(memory["used_memory_rss"]) / MIB, descriptors, disk_bytes / MIB, backlog, write_ms)
+    memory_mib, allocated_mib = int(memory["used_memory_rss"]) / MIB, int(allocated.read_text()) / MIB
+    return Sample(seconds, node, memory_mib, allocated_mib, is_saving, descriptors, disk_bytes / MIB, backlog, write_ms)
+
+
+def variation_in(node: int, samples: Sequence[Sample], is_warming_up: Callable[[Sample], bool]) -> Iterator[str]:
+    """Print the range of a node's memory. Yield a problem if what it has allocated between snapshots varies too much.
+
+    Resident memory varies without a leak. A snapshot copies the keys that writes reach before it does, so a slower one
+    takes more, and the allocators keep most of those pages for reuse.
+    """
+    between = [each for each in samples if not each.is_saving]
+    warm = [each.allocated_mib for each in between if not is_warming_up(each)]
+    if not warm:
+        yield f"node {node} was never measured between snapshots"
+        return
+    least, most = min(warm), max(each.allocated_mib for each in between)
+    resident = [each.memory_mib for each in samples]
+    print(
+        f"node {node}: {least:.0f} to {most:.0f} MiB allocated between snapshots, "
+        f"{min(resident):.0f} to {max(resident):.0f} MiB resident"
+    )
+    if most > GROWTH_MAX * least:
+        yield f"the memory of node {node} has varied by more than {GROWTH_MAX - 1:.0%}"
 
 
 def growth_in(samples: Sequence[Sample]) -> Iterator[str]:
@@ -65,8 +97,9 @@ def growth_in(samples: Sequence[Sample]) -> Iterator[str]:
 def picture(samples: Sequence[Sample]) -> str:
     """Return an SVG of memory and latency over time, with a line for each node."""
     panels = _panel(samples, 0, "resident memory, MiB", lambda each: each.memory_mib)
-    panels += _panel(samples, HEIGHT + MARGIN, "latency of a SET, ms", lambda each: each.write_ms)
-    size = f'width="{WIDTH + 2 * MARGIN}" height="{2 * HEIGHT + 3 * MARGIN}"'
+    panels += _panel(samples, HEIGHT + MARGIN, "allocated memory, MiB", lambda each: each.allocated_mib)
+    panels += _panel(samples, 2 * (HEIGHT + MARGIN), "latency of a SET, ms", lambda each: each.write_ms)
+    size = f'width="{WIDTH + 2 * MARGIN}" height="{3 * HEIGHT + 4 * MARGIN}"'
     return f'<svg xmlns="http://www.w3.org/2000/svg" {size} font-family="sans-serif" font-size="12">{panels}</svg>\n'
 
 
