@@ -23,7 +23,7 @@ class Case(NamedTuple):
     finding: str
 
 
-C = "int {}(int *p);\nint {}(int *p) {{ return p == nullptr ? {} : 1; }}\n"
+C = "#include <stddef.h>\nint {}(int *p);\nint {}(int *p) {{ return p == nullptr ? {} : 1; }}\n"
 CLEAN_C, FAULTY_C = C.format("f", "f", "0"), C.format("f", "f", "*p")
 CLEAN_RUST = "pub fn f(v: &[u8]) -> bool {\n    v.is_empty()\n}\n"
 CASES = {
@@ -40,7 +40,7 @@ CASES = {
     "stub": Case("{}.pyi", "def f(a: int) -> int: ...\n", "def f(b: int) -> int: ...\n", "is inconsistent"),
     "TypeScript": Case("{}.ts", "export const a: number = 1;\n", "export const a: any = 1;\n", "no-explicit-any"),
 }
-MODULE = "def f(a):\n    return a\n"
+MODULE = "__test__ = {}  # as in every module that Cython compiles\ndef f(a):\n    return a\n"
 CRATE = {
     "crate/Cargo.toml": '[package]\nname = "a"\nversion = "0.1.0"\nedition = "2024"\n',
     "crate/Cargo.lock": 'version = 4\n\n[[package]]\nname = "a"\nversion = "0.1.0"\n',

@@ -63,6 +63,7 @@ def stubtest(files: list[Path]) -> bool:
     """Compare stubs with the modules as they are imported."""
     names = (IMPORT_ROOTS.sub("", str(path.with_suffix(""))).removesuffix("/__init__") for path in files)
     command = [sys.executable, "-m", "mypy.stubtest", "--mypy-config-file", str(ROOT / "pyproject.toml")]
+    command += ["--allowlist", str(HERE / "stubtest-allowlist.txt"), "--ignore-unused-allowlist"]
     return subprocess.run([*command, *(name.replace("/", ".") for name in names)], check=False).returncode == 0
 
 
