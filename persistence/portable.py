@@ -7,11 +7,13 @@ Guarantees: a call that only tunes or measures does not fail because the system 
 answer.
 """
 
+import fcntl
 import os
 import resource
 import socket
 import struct
 import sys
+import termios
 import time
 from contextlib import suppress
 from functools import cache
@@ -75,6 +77,13 @@ def set_keepalive(sock: socket.socket, idle_seconds: int, interval_seconds: int,
 def limit_unsent_bytes(sock: socket.socket, size: int) -> None:
     """Limit the unsent data that the kernel queues on a TCP socket."""
     _tune(sock, socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, size)
+
+
+def send_queue_bytes(descriptor: int) -> int:
+    """Return how much of a socket's output the kernel still holds; 0 if the system does not tell."""
+    with suppress(OSError, ValueError):
+        return int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+    return 0
 
 
 def listen_queue_share(listener: socket.socket) -> float | None:

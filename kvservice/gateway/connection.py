@@ -60,7 +60,7 @@ from kvservice.protocol.reply_size import SLICE_BYTES, size_of
 from kvservice.protocol.session import CONNECTION, Hold, Routing
 from kvservice.protocol.table import Args
 from kvservice.security.protected_mode import DENIED, denies
-from persistence.portable import set_keepalive
+from persistence.portable import send_queue_bytes, set_keepalive
 
 PENDING_MAX: Final = 64
 BACKLOG_MAX: Final = 16
@@ -149,6 +149,8 @@ class Connection(BufferedSession, asyncio.Protocol):
         self._is_read_paused = False
         self._is_receiving_ahead = False
         """Whether the transport reads although ``_is_read_paused``. Its input is then not parsed."""
+        self._is_eof_ahead = False
+        """Whether the end of the input was received ahead. Like the rest of the input, it waits for its turn."""
         self._output_limit = OutputLimit(this_node.config)
         self._phase = OPEN
         self._failure = b""
@@ -223,7 +225,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         self._transport = BrokenTransport(self, self._loop)
         self.fd = -1
         self._unsent.clear()
-        self._is_write_paused = False
+        self._is_write_paused = self._is_receiving_ahead = False
         # An entry may be being applied, so the commands go on in a later turn.
         self._holds.hold_until_answered(self)
         self._pause_reading()
@@ -344,6 +346,9 @@ class Connection(BufferedSession, asyncio.Protocol):
 
         As in Redis, a client that is blocked on a key, or in WAIT without a timeout, is treated as disconnected.
         """
+        if self._is_receiving_ahead:
+            self._is_eof_ahead = True
+            return True
         self.has_input_ended = True
         self._enter(Phase.INPUT_ENDED)
         self._end_after_eof()
@@ -355,9 +360,11 @@ class Connection(BufferedSession, asyncio.Protocol):
         if self.is_closed:
             return
         blocked = self._blocked
+        # The replies to its earlier commands go out first.
+        is_sending = self._is_write_paused or bool(self._waiting)
         is_blocked = blocked.has_found_no_data(self)
-        if is_blocked or waits_for_copies or blocked.may_lose_element(self):
-            if (self.backlog or self._unread) and not is_blocked:
+        if not is_sending and (is_blocked or waits_for_copies or blocked.may_lose_element(self)):
+            if self.backlog and not is_blocked:
                 self.deliver([ErrorReply(RequestError(ABANDONED))])
             self.backlog.clear()
             self._end()
@@ -612,13 +619,13 @@ class Connection(BufferedSession, asyncio.Protocol):
         if self._is_write_paused and (is_stuck or self.is_backed_up) and not self._is_stall_check_due:
             self._is_stall_check_due = True
             if self._stall is None:
-                self._stall = Stall(self._sent_bytes)
+                self._stall = Stall(self._taken_bytes)
             self._loop.call_later(CHECK_SECONDS, self._guarded(partial(self._check_stall, self._stall)))
 
     def _check_stall(self, stall: Stall) -> None:
         """Disconnect a client that has reached a limit, and has gone silent."""
         self._is_stall_check_due = False
-        stall.check(self._sent_bytes)
+        stall.check(self._taken_bytes)
         is_at_limit = self.is_backed_up or (self._is_input_full and self._waits_for_client)
         if stall is self._stall and stall.is_silent and is_at_limit and not self.is_closed:
             unread_bytes = self.output_buffer_bytes + self._kept_input_bytes
@@ -626,7 +633,13 @@ class Connection(BufferedSession, asyncio.Protocol):
             self._stats.subscribers_closed += 1
             self.close(after_replies=False)
         else:
-            self._watch_stall()
+            # The kernel may have taken enough output for the commands to go on, and too little for resume_writing.
+            self._resume_reading()
+
+    @property
+    def _taken_bytes(self) -> int:
+        """The output that has reached the client. The kernel asks for more only once a megabyte or so has."""
+        return self._sent_bytes - send_queue_bytes(self.fd)
 
     @property
     def _sent_bytes(self) -> int:
@@ -735,7 +748,7 @@ class Connection(BufferedSession, asyncio.Protocol):
             seconds = CLOSING_SECONDS + (config.leader_wait_ms + config.outcome_timeout_ms) / 1000
             self._loop.call_later(seconds, self._guarded(partial(self._check_closing, self._sent_bytes)))
 
-    def _guarded(self, work: Callable[[], None]) -> Callable[[], None]:
+    def _guarded(self, work: Callable[[], object]) -> Callable[[], None]:
         """Return a callback for the event loop that closes the connection if its work raises an exception."""
 
         def run() -> None:
@@ -787,7 +800,11 @@ class Connection(BufferedSession, asyncio.Protocol):
             if not self._unread:
                 self._return_incomplete_command()
                 self._is_read_paused = self._is_receiving_ahead = False
-                self._transport.resume_reading()
+                if self._is_eof_ahead:
+                    self._is_eof_ahead = False
+                    self._loop.call_soon(self._guarded(self.eof_received))
+                else:
+                    self._transport.resume_reading()
             elif not self._is_slice_due:
                 # Buffered input is parsed before the socket is read again.
                 self._is_slice_due = True

@@ -40,7 +40,7 @@ from kvservice.grpc.pipeline_order import PipelineOrder, Refused, with_checks
 from kvservice.grpc.request_ids import age_ms_of
 from kvservice.grpc.session import IS_STALE, ApiSession, SessionEnded, Submitted
 from kvservice.grpc.status import InvalidField
-from kvservice.grpc.unsent import SHORT_BYTES_MAX
+from kvservice.grpc.unsent import POLL_SECONDS, SHORT_BYTES_MAX
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
@@ -210,8 +210,7 @@ class Pipeline:
                     if self._may_leave_window():
                         self._keep_replies(session, self._leave_window())
                     else:
-                        self._room.clear()
-                        await self._room.wait()
+                        await self._wait_for_change()
                 await self._gate.requests.wait_for_room(size_bytes)
         except grpc.aio.InternalError:
             await put(SessionEnded())  # the client has gone
@@ -227,6 +226,13 @@ class Pipeline:
             and session.kept_bytes < self._backend.config.output_buffer_bytes_max
             and (not self._decoded_bytes or self._decoded_bytes + decoded_bytes <= self._decoded.free_bytes // 2)
         )
+
+    async def _wait_for_change(self) -> None:
+        """Wait until a batch is answered or written. Nothing reports that other clients have freed their buffers."""
+        self._room.clear()
+        with suppress(TimeoutError):
+            async with timeout(POLL_SECONDS if self._backend.this_node.buffers.is_nearly_full else None):
+                await self._room.wait()
 
     def _may_leave_window(self) -> bool:
         """Return whether the oldest batch of the window has its replies, and the node has room to keep them."""

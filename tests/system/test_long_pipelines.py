@@ -3,6 +3,7 @@
 import socket
 import ssl
 import threading
+import time
 from contextlib import contextmanager, suppress
 
 import grpc
@@ -176,10 +177,11 @@ def test_pipeline_whose_commands_exceed_all_limits_is_answered_if_its_replies_fi
         assert_receives(peer, (b"+OK\r\n" * 10 + encode_resp2([value])) * 10_000)
 
 
-def test_client_that_half_closes_after_long_pipeline_gets_all_replies(node):
+@pytest.mark.parametrize("ending", [b"", b"BLPOP nothing 0\r\n"], ids=["plain", "blocking"])
+def test_client_that_half_closes_after_long_pipeline_gets_all_replies(node, ending):
     request, replies = sets_and_gets(20 * MB)
     with connected(node) as peer:
-        send(peer, request)
+        send(peer, request + ending)
         peer.shutdown(socket.SHUT_WR)
         assert_receives(peer, replies)
         assert peer.recv(1) == b""
@@ -252,5 +254,9 @@ def test_client_that_reads_slowly_while_it_sends_is_slowed_down_and_not_closed(n
         writer.start()
         # It reads nothing until the node has received nearly as much as it can hold.
         until(lambda: max(int(each["qbuf"]) for each in client.client_list()) > 13 * MB)
-        assert_receives(peer, replies)
+        # For longer than a silent client may stay, it then takes less than the kernel would ask the node to replace.
+        for at in range(0, MB, 16 * 1024):
+            assert peer.recv(16 * 1024, socket.MSG_WAITALL) == replies[at : at + 16 * 1024]
+            time.sleep(0.1)
+        assert_receives(peer, replies[MB:])
         writer.join()

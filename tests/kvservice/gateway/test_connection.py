@@ -8,12 +8,13 @@ from typing import Any
 
 import pytest
 
-from kvservice.gateway.connection import Connection
+from kvservice.gateway.connection import WRITE_BUFFER_BYTES, Connection
 from kvservice.gateway.outbox import Outbox
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.reply import Reply
+from tests.harness.async_waiting import until
 from tests.kvservice.fake_node import FakeNode
 
 
@@ -140,6 +141,18 @@ def test_client_that_queues_unbounded_transaction_is_closed_at_buffer_limit(loop
         assert sent < 3 * budget_bytes
     assert sent > budget_bytes // 2
     assert not other.is_closed
+
+
+def test_reading_resumes_when_kernel_takes_enough_output_but_does_not_ask_for_more(
+    loop: asyncio.AbstractEventLoop,
+) -> None:
+    connection, wire = connected(FakeNode(), loop)
+    calls = []
+    wire.pause_reading, wire.resume_reading = lambda: calls.append("pause"), lambda: calls.append("resume")
+    wire.get_write_buffer_size = lambda: WRITE_BUFFER_BYTES + 1
+    connection.pause_writing()
+    wire.get_write_buffer_size = lambda: WRITE_BUFFER_BYTES - 1
+    loop.run_until_complete(until(lambda: calls == ["pause", "resume"]))
 
 
 @pytest.mark.parametrize("wraps", [False, True])

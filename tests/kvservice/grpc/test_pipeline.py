@@ -220,6 +220,29 @@ async def test_grpc_pipeline_applies_backpressure_when_client_does_not_read(node
     await until(lambda: gate.requests.size_bytes == buffers.held_bytes == 0)
 
 
+async def test_grpc_pipeline_that_is_not_read_goes_on_when_other_clients_have_freed_their_buffers(node: Node) -> None:
+    running, client = node
+    this_node = running.replica.this_node
+    await client.kv.Set(kv_pb2.SetRequest(key=b"large", value=b"x" * 1_000_000))
+    taken_bytes = this_node.budget.all_clients_bytes_max * 31 // 32
+    this_node.buffers.pin(taken_bytes)
+    call = client.kv.Pipeline()
+    # The unread replies of the first batches keep the writer waiting.
+    for number in range(12 + 3 * BATCHES_MAX):
+        await call.write(batch(number, "GET large" if number < 12 else "INCR count"))
+
+    async def count() -> int:
+        return int((await client.execute(b"GET", b"count")).bulk or 0)
+
+    while await count() < BATCHES_MAX - 12:
+        pass
+    assert await count() <= BATCHES_MAX
+    this_node.buffers.unpin(taken_bytes)
+    while await count() < 3 * BATCHES_MAX:
+        pass
+    call.cancel()
+
+
 async def test_grpc_pipeline_limits_total_size_of_unanswered_batches(node: Node) -> None:
     running, client = node
     running.log.is_held = True
