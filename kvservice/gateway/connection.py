@@ -235,6 +235,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         self.backlog.clear()
         if kept:
             self.backlog.append(kept)
+        self._resume_reading()
         if not self.has_input_ended:
             self.eof_received()
 
