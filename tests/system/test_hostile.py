@@ -193,24 +193,6 @@ def test_unread_replies_use_bounded_memory_and_are_all_delivered_later(node: Nod
         assert received(deaf, 5) == b"$-1\r\n"
 
 
-def test_node_stops_reading_from_client_that_does_not_read_replies(node: NodeProcess) -> None:
-    before = node.resident_bytes
-    with node.connect() as deaf:
-        deaf.setblocking(False)
-        chunk, sent, refusals = encode_command([b"ECHO", b"e" * 1000]) * 64, 0, 0
-        deadline = time.monotonic() + TIMEOUT_S
-        while refusals < 200 and sent < 512 * MIB and time.monotonic() < deadline:
-            try:
-                sent += deaf.send(chunk)
-                refusals = 0
-            except BlockingIOError:
-                refusals += 1
-                time.sleep(0.001)
-        assert refusals == 200, f"{sent} bytes were taken from a client that reads nothing"
-        assert node.resident_bytes - before < 64 * MIB
-        assert_serves(node)
-
-
 @pytest.mark.parametrize(
     "flood",
     [

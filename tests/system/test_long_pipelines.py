@@ -231,6 +231,23 @@ def test_client_that_never_reads_is_closed_and_takes_bounded_memory(node, value_
         assert client.ping()
 
 
+@pytest.mark.parametrize(
+    ("options", "held_bytes_max"), [(CHART, 128 * MB), pytest.param((), 1280 * MB, marks=pytest.mark.nightly)]
+)
+def test_client_that_never_reads_is_bounded_by_the_limits_of_the_chart_and_the_defaults(
+    tmp_path, options, held_bytes_max
+):
+    request = encode_commands([[b"ECHO", b"e" * 1000]]) * 1000
+    with NodeProcess(tmp_path, *options) as node, node.client() as client, connected(node) as peer:
+        peak_bytes = before = node.resident_bytes
+        with pytest.raises(ConnectionError):  # noqa: PT012 - any of the writes may fail
+            for _ in range(held_bytes_max // len(request) + 32):
+                send(peer, request)
+                peak_bytes = max(peak_bytes, node.resident_bytes)
+        assert peak_bytes - before < held_bytes_max * 5 // 4
+        assert client.ping()
+
+
 def test_client_that_never_reads_is_evicted_to_make_room_for_a_pipeline(node):
     request, replies = sets_and_gets(24 * MB)
     with connected(node) as idle, connected(node) as peer:

@@ -26,6 +26,7 @@ from tests.harness.stored import stored_items
 from tests.kvservice.state_machine.log_entries import LOGGED, EntriesOfLevel4, words
 from tests.kvservice.state_machine.shard_entries import ShardEntries
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
+from tests.simulation.planted_between_paths import edited
 
 START_MS = 1_700_000_000_000
 SHARD_SEEDS = (6, 7)
@@ -36,7 +37,9 @@ CLOCK_SEED = 20
 """This log's time is set back again and again, and it has the other commands of level 8."""
 IMPORT_SEED = 18
 """In this log an import gets a batch of each kind, which few random logs achieve."""
-SEEDS = (*range(6), *SHARD_SEEDS, CLOCK_SEED, INDEX_SEED, IMPORT_SEED)
+ARRAY_SEED = 9
+"""This log keeps a document with an array, which the paths of random entries rarely find."""
+SEEDS = (*range(6), *SHARD_SEEDS, CLOCK_SEED, INDEX_SEED, IMPORT_SEED, ARRAY_SEED)
 ENTRIES = 250
 SHARD_ENTRIES = 50
 FOLLOWED = 4
@@ -112,6 +115,10 @@ def compared(seed):
         commands = entries.entry()
         if seed == INDEX_SEED:
             commands += map(words, ["SELECT 0", "FT.CREATE i SCHEMA n NUMERIC", "FT.ALIASADD al i"])
+        if seed == ARRAY_SEED:
+            commands += map(
+                words, ["JSON.SET array $ [1,2,3] NX", "JSON.ARRAPPEND array $ 4", "JSON.ARRTRIM array $ 1 3"]
+            )
         stamp_ms += entries.pick([0, 1, 20, 200])
         if seed == CLOCK_SEED and number % 25 == 10:
             commands = [words("REDAN.NEEDS.NEWER.VERSION.8 8"), words("REDAN.TIME.AHEAD 6000")]
@@ -148,6 +155,13 @@ def test_snapshot_round_trip_test_covers_all_internal_metadata_and_every_write_c
         form.name for table, form in TABLE_FORMATS.items() if not used[table] and table is not FeatureLevel
     } == set()
     assert [name for name in LOGGED if not used[name]] == []
+
+
+def test_machine_that_loads_its_tables_but_not_what_derives_from_them_is_found():
+    taken = "self.tables.take(tables)"
+    planted = edited(Machine, "_go_on_from", taken, f"tables is self.tables or {taken}")
+    with planted, pytest.raises(AssertionError, match="loaded at"):
+        [*map(compared.__wrapped__, SEEDS)]
 
 
 def test_blocked_clients_are_served_in_same_order_after_snapshot_restore():
