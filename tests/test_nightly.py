@@ -78,8 +78,8 @@ def test_nightly_run_begins_anew_after_a_change_of_the_code(project):
 
 
 def test_module_that_leaks_descriptors_fails(project):
-    (project / "tests/test_leak.py").write_text("import os\ndef test_leak(): [os.dup(0) for _ in range(200)]")
+    (project / "tests/test_leak.py").write_text("import os\ndef test_leak(): [os.dup(0) for _ in range(300)]")
     environment = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     command = [sys.executable, "-m", "pytest", "tests/test_leak.py"]
     ended = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
-    assert (ended.returncode, "has left 200 file descriptors open" in ended.stdout) == (1, True)
+    assert (ended.returncode, "has left 300 file descriptors open" in ended.stdout) == (1, True)

@@ -10,8 +10,9 @@ from typing import Final
 
 import pytest
 
-KEPT_MAX: Final = 100
-"""Libraries and the fork servers open a few dozen at their first use, and keep them."""
+KEPT_MAX: Final = 200
+"""Libraries and the fork servers open a few dozen at their first use, and keep them. So does each node
+that has run in the test's own process, with six."""
 
 
 def open_descriptors() -> int:

@@ -7,15 +7,12 @@ Leaves to the caller: ending the node with ``stopped`` or ``ended``.
 from __future__ import annotations
 
 import asyncio
-import gc
 import signal
 from collections.abc import Sequence
 from errno import EIO
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Final
 
-from kvservice.process import gc_policy
 from kvservice.process.server import Server
 from kvservice.settings.config import Config
 from kvservice.settings.values import HostPort
@@ -75,15 +72,7 @@ class LocalServer:
         self.disk = FailingDisk()
         self.server = Server(self.config)
         self.server.disk = self.disk
-        self._task: asyncio.Task[int] = asyncio.create_task(self._serve())
-
-    async def _serve(self) -> int:
-        # A node freezes its objects once it has started. They would never be freed, nor their descriptors closed.
-        gc_policy.gc = SimpleNamespace(**vars(gc) | {"freeze": lambda: None})
-        try:
-            return await self.server.serve()
-        finally:
-            gc_policy.gc = gc
+        self._task: asyncio.Task[int] = asyncio.create_task(self.server.serve())
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Wait until the node is ready and connect."""

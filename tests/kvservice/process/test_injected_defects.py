@@ -53,6 +53,16 @@ PIPELINES = [
 ]
 
 
+@pytest.fixture(autouse=True)
+def _unfrozen_nodes():
+    """A node freezes its objects once it has started. Hundreds of nodes would keep their descriptors for ever."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(gc, "freeze", lambda: None)
+        yield
+    # Captured log records keep a few nodes alive. Freeing their sockets must not fail a later test.
+    gc.freeze()
+
+
 async def use_resp(node):
     reader, writer = await asyncio.open_connection("127.0.0.1", node.ports[0], limit=1 << 20)
     try:
