@@ -301,16 +301,23 @@ class Cluster:
         return self.insist("COMMAND", "INFO", "XACKDEL") != [None]
 
     def wait_until_serves(self, node: Node) -> None:
+        reply = None
+
         def takes_a_write() -> bool:
+            nonlocal reply
             if node.process.poll() is not None:
                 raise StuckError(f"{node.name} ended by itself with {node.process.returncode}")
-            if node.call("DEL", "no such key", timeout_s=10) == 0:
+            if (reply := node.call("DEL", "no such key", timeout_s=10)) == 0:
                 return True
             if node.defects():
                 raise StuckError(f"{node.name} has logged a defect and does not serve")
             return False
 
-        wait_for(takes_a_write, f"{node.name} to take a write")
+        try:
+            wait_for(takes_a_write, f"{node.name} to take a write")
+        except StuckError as error:
+            # A node logs nothing while it has no stream to the leader, or while that stream is silent.
+            raise StuckError(f"{error}; its last reply was {reply!r}") from None
 
     def wait_until_all_serve(self) -> None:
         for node in self.nodes:
