@@ -204,7 +204,7 @@ EXPECTED: Final = {
     "truncates on any append": Expected("durable acknowledgment", RESTLESS, seed=8),
     "keeps a stale tail": Expected("match", RESTLESS, seed=111),
     "commits what the leader did not send": Expected("state machine safety", RESTLESS, seed=13),
-    "heartbeats commit what is not matched": Expected("state machine safety", RESTLESS, seed=17),
+    "heartbeats commit what is not matched": Expected("state machine safety", RESTLESS, seed=98),
     "remembers the match of another term": Expected(
         "durable acknowledgment", LONG_TAILS._replace(faults=("partition",)), seed=3
     ),
