@@ -17,7 +17,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 import grpc
 from google.protobuf.message import DecodeError
@@ -34,6 +34,7 @@ from replication.peer_link import LinkBroken, PeerLink, RawStream, first_respons
 from replication.peer_pump import NextMessage, Pump, pump_of
 from replication.peer_servicer import SERVICE
 from replication.snapshot_stream import SnapshotSender, TransferFailed
+from replication.tasks import start_task
 from replication.wire import StateDigest
 
 FORWARD: Final = "/redan.raft.v1.RaftService/Forward"
@@ -126,8 +127,7 @@ class Peers:
         if (before := self._transfers.pop(peer, None)) is not None:
             before.cancel()
         if not self._is_stopped:
-            task = self._transfers[peer] = asyncio.get_running_loop().create_task(self._transfer(peer, snapshot))
-            task.add_done_callback(_raise_defect)
+            self._transfers[peer] = start_task(self._transfer(peer, snapshot), f"snapshot-{peer}")
 
     def peers_changed(self, configuration: Configuration) -> None:
         """Dial new and moved members, and close the links to removed ones in the next event-loop turn.
@@ -352,8 +352,7 @@ class Peers:
         )
         if (introduction := self.introductions.get(peer)) is not None:
             link.advertised = introduction.peer_address
-        task = self._tasks[link] = asyncio.get_running_loop().create_task(link.run(), name=f"peer-{peer}")
-        task.add_done_callback(_raise_defect)
+        task = self._tasks[link] = start_task(link.run(), f"peer-{peer}")
         task.add_done_callback(lambda _task, link=link: self._link_ended(link))  # type: ignore[misc]
 
     def _link_ended(self, link: PeerLink) -> None:
@@ -440,9 +439,3 @@ def _forward_response(raw: bytes) -> Response:
         return decode_response(raw)
     except DecodeError as error:
         raise LinkBroken("the answer is not a redan.raft.v1.ForwardResponse") from error
-
-
-def _raise_defect(task: asyncio.Task[Any]) -> None:
-    """Pass an unexpected exception of a task to the event loop's handler."""
-    if not task.cancelled() and (error := task.exception()) is not None:
-        task.get_loop().call_exception_handler({"message": "a link to a peer has failed", "exception": error})

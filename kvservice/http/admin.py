@@ -36,6 +36,7 @@ from kvservice.security.client_tls import ClientTls
 from kvservice.security.handshakes import Handshakes
 from kvservice.settings.values import HostPort
 from kvservice.sockets.listening import bound
+from replication.tasks import start_task
 
 BACKLOG: Final = 128  # enough for probes and a scraper or two; the kernel refuses the rest
 CALL_SECONDS: Final = 30.0
@@ -87,7 +88,7 @@ class AdminPlane:
             timeout_graceful_shutdown=1,
         )
         self._server = _NodeUvicorn(config)
-        self._task = asyncio.create_task(self._server.serve(sockets=listeners), name="admin")
+        self._task = start_task(self._server.serve(sockets=listeners), "admin")
         _log.info(Event.LISTENING, plane="admin", address=str(self.address))
 
     async def start_tls(self, address: HostPort, tls: ClientTls) -> None:

@@ -20,6 +20,7 @@ from typing import Final
 
 from kvservice.sockets.tls_errors import clear_tls_errors
 from persistence.portable import set_no_delay
+from replication.tasks import start_task
 from replication.unauthenticated import Unauthenticated
 
 HANDSHAKE_SECONDS: Final = 20.0
@@ -67,7 +68,7 @@ class Handshakes:
         for listener in listeners:
             listener.listen(backlog)
             listener.setblocking(False)
-            self._accepting.append(asyncio.create_task(self._accept(listener)))
+            self._accepting.append(start_task(self._accept(listener), "accept"))
 
     async def close(self) -> None:
         """Stop listening, and end the unfinished handshakes."""

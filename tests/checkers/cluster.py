@@ -317,6 +317,7 @@ class Cluster:
             wait_for(takes_a_write, f"{node.name} to take a write")
         except StuckError as error:
             # A node logs nothing while it has no stream to the leader, or while that stream is silent.
+            (self.folder / f"{node.name}.info").write_text(json.dumps(node.info("everything"), indent=0))
             raise StuckError(f"{error}; its last reply was {reply!r}") from None
 
     def wait_until_all_serve(self) -> None:

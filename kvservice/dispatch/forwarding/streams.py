@@ -20,6 +20,7 @@ from replication.peer_link import LinkBroken
 from replication.peer_pump import Pump
 from replication.peer_servicer import ForwardStream, RpcRefused
 from replication.peers import ForwardCall
+from replication.tasks import start_task
 
 OpenForward = Callable[[str], Awaitable[ForwardCall]]
 
@@ -56,7 +57,7 @@ class StreamLink(_Sender):
         super().__init__()
         self._forwarder = forwarder
         self._is_closed = False
-        self._task = self._loop.create_task(self._carry(open_forward, leader), name=f"forward to {leader}")
+        self._task = start_task(self._carry(open_forward, leader), f"forward-{leader}")
 
     def close(self) -> None:
         """End the stream."""
@@ -74,8 +75,8 @@ class StreamLink(_Sender):
         try:
             self._forwarder.received(self, response)
         except Exception as error:
-            # A response can make this node apply entries, and a defect in that must stop it (process/defects). As the
-            # result of the task, the exception would only be logged.
+            # A response can make this node apply entries, and a defect in that must stop it (process/defects). The task
+            # would report it only some turns later.
             self._loop.call_exception_handler({"message": "a response of the leader failed", "exception": error})
             self._task.cancel()
 

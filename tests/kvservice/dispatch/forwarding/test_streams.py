@@ -183,3 +183,31 @@ async def test_pending_write_fails_when_follower_hits_internal_error_while_handl
         assert isinstance(reply, ErrorReply)
         assert type(reply.cause) is LeadershipLost
         assert ["future" in context for context in reported] == [False], "reported so that a node can stop"
+
+
+@pytest.mark.parametrize("step", ["open_forward", "opened", "next_request", "broken"])
+async def test_internal_error_at_any_step_of_a_stream_to_the_leader_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    async with pair(tmp_path) as nodes:
+        forwarder = nodes.follower.replica.forwarder
+        reported: list[dict[str, object]] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _loop, context: reported.append(context))
+
+        def fail(*_arguments: object) -> None:
+            raise KeyError(step)
+
+        async def unreachable(_leader: str) -> None:
+            raise LinkBroken("nobody there")
+
+        if step == "open_forward":
+            dial(forwarder, fail)
+        else:
+            monkeypatch.setattr(forwarder, step, fail)
+        if step == "broken":
+            dial(forwarder, unreachable)
+        nodes.follower.lead("n1", 2)
+        await nodes.until(lambda: reported)
+        assert reported[0]["exception"].args == (step,)
+        assert "future" not in reported[0], "reported so that a node can stop"
+        monkeypatch.undo()
