@@ -114,3 +114,14 @@ DIGEST_SKIPS_LONG_LISTS: Final = 8
 """A step of the digest hashes a database's list of keys however long it is."""
 SHARDS_OFFSET_INDEXES: Final = 8
 """The log indexes that clients see have an offset only if the cluster's id says that it was restored."""
+
+# -- level 9 -----------------------------------------------------------------------------------------------------------
+
+MOVES_ARE_FINAL: Final = 9
+"""The element that a blocking move took for a client which has gone is moved back."""
+PUTTING_BACK_FOLLOWS_DELETIONS: Final = 9
+"""A popped element is put back although its key has been deleted, flushed or has expired since."""
+REPLIES_ARE_HELD_FOR_RETRIES: Final = 9
+"""The table of request ids keeps no reply above 1 MiB, and newer replies can displace one at any time."""
+DELIVERIES_COUNT_MEMORY: Final = 9
+"""The limit on the stream entries in the reply to a write counts only their stored bytes."""
