@@ -154,6 +154,9 @@ def redis_server(folder: Path, *options: str, program: Path | str | None = PROGR
     command = [program, "--bind", "127.0.0.1", "--port", str(server.port), "--save", "", "--logfile", "redis.log"]
     if b" v=6." not in subprocess.check_output([program, "--version"]):
         command += ["--enable-debug-command", "yes"]
+    if "--cluster-enabled" in options and "--cluster-port" not in options:
+        # The default is 10,000 above the port, where any outgoing connection may be.
+        command += ["--cluster-port", str(free_ports(1)[0])]
     with subprocess.Popen([*command, "--repl-diskless-sync-delay", "0", *options], cwd=folder) as process:
         try:
             until(lambda: process.poll() is not None or server("PING"))

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 import redis
 
-from tests.harness.cluster_processes import ClusterProcesses, free_ports
+from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S
 from tests.kvservice.migration.servers import LIBRARY, Node, redis_server, until
 
@@ -70,7 +70,7 @@ def test_redis_replica_of_redan_node_is_rejected_and_keeps_its_data(node, source
 
 @pytest.mark.slow
 def test_migrate_command_moves_keys_from_redis_cluster_to_redan(node, tmp_path):
-    with redis_server(tmp_path, "--cluster-enabled", "yes", "--cluster-port", str(free_ports(1)[0])) as source:
+    with redis_server(tmp_path, "--cluster-enabled", "yes") as source:
         source("CLUSTER ADDSLOTSRANGE 0 16383")
         until(lambda: "cluster_state:ok" in source("CLUSTER INFO"))
         fill(source)
