@@ -98,7 +98,7 @@ $ grpcurl -plaintext -format text -d 'key:"city"' 127.0.0.1:7400 redan.kv.v1.KVS
 LIMITS: Final = """\
 **Limits**: a request is limited to `grpc_max_message_bytes`, a key to `key_bytes_max`, and a value to
 `value_bytes_max`. A node runs up to `maxclients` calls at a time, whose requests can total `query_buffer_bytes_max`.
-The [number of fields](limits.md#commands) in a request is limited too.
+The [number of fields](limits.md#commands) in a request is limited too, and so are [replies](limits.md#replies).
 Each limit has its own error reason. The reply of a script can be nested 49 arrays or 32 maps deep, because protobuf
 libraries decode no more; a deeper one fails with `REPLY_TOO_LARGE`. A connection carries 1,000 calls at a time, and can
 cancel 10,000 a second. The deadline of a call runs from its headers.

@@ -36,6 +36,8 @@ Tree::
     │   ├── ShuttingDown        the node is shutting down
     │   ├── Overloaded          a bound on queued work is reached
     │   ├── OutOfMemory         maxmemory is reached and nothing may be evicted, or the disks are full
+    │   │   └── NoMemoryForReply    a read was refused or stopped, because the node has too little memory for it
+    │   ├── NoRoomForRetries    the replies that are held for retries fill their room
     │   ├── RepliesTooLarge     a read was not run, because earlier replies were too large
     │   ├── Unblocked           CLIENT UNBLOCK has ended a wait
     │   ├── WrongCluster        the request names another cluster than this node's
@@ -43,7 +45,7 @@ Tree::
     │   ├── DeadlinePassed      the caller has given up, or is about to
     │   └── NewerVersionNeeded  not every member of the cluster could read the command
     └── OutcomeUnknownError     may or may not be applied; clients must not retry automatically
-        ├── WriteReplyDropped   applied, but its reply was dropped, because earlier replies were too large
+        ├── ReplyTooLarge       a read's reply fits into no message, or the node would die of keeping a reply
         ├── RequestIdExpired    a retry was not run, because its first attempt may have been applied and forgotten
         ├── OutOfOrder          a command of an ordered pipeline has run before an earlier one, or after a later one
         ├── CommitTimeout       not committed before the deadline
@@ -394,12 +396,24 @@ class Overloaded(NotAppliedError):
 
 
 class RepliesTooLarge(NotAppliedError):
-    """A read was not run, because earlier replies of the pipeline or transaction reached the output limit."""
+    """A read was not run, because earlier replies of the pipeline or transaction have used up the room."""
 
     resp_prefix = "ERR"
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "REPLIES_TOO_LARGE"
-    default_text = "the replies to the commands sent together exceed output_buffer_bytes_max; ask for less at a time"
+    default_text = (
+        "the replies to the commands sent together exceed output_buffer_bytes_max or the node's free memory; "
+        "ask for less at a time"
+    )
+
+
+class NoRoomForRetries(NotAppliedError):
+    """A write with a request id would return data, and there is no room to hold that for a retry."""
+
+    resp_prefix = "TRYAGAIN"
+    grpc_status = "RESOURCE_EXHAUSTED"
+    reason = "NO_ROOM_FOR_RETRIES"
+    default_text = "the replies of the last 20 seconds, which are held for retries, fill their room; try again"
 
 
 class OutOfMemory(NotAppliedError):
@@ -409,6 +423,12 @@ class OutOfMemory(NotAppliedError):
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "OUT_OF_MEMORY"
     default_text = "command not allowed when used memory > 'maxmemory'."
+
+
+class NoMemoryForReply(OutOfMemory):
+    """A read was refused or stopped, because the node has too little memory for it."""
+
+    default_text = "the node has too little free memory for the reply (process-memory-max); ask for less at a time"
 
 
 class Unblocked(NotAppliedError):
@@ -460,12 +480,12 @@ class OutcomeUnknownError(RedanError):
     reason = "OUTCOME_UNKNOWN"
 
 
-class WriteReplyDropped(OutcomeUnknownError):
-    """The write was applied, but earlier replies of the pipeline or transaction reached the output limit."""
+class ReplyTooLarge(OutcomeUnknownError):
+    """The command ran, and its reply is gone: the node would have died of keeping it, or a read's fits no message."""
 
     grpc_status = "RESOURCE_EXHAUSTED"
-    reason = "WRITE_REPLY_DROPPED"
-    default_text = "the command was executed, but the replies to those sent with it exceed output_buffer_bytes_max"
+    reason = "REPLY_TOO_LARGE"
+    default_text = "the command was executed, but the node has no memory left for its reply (process-memory-max)"
 
 
 class RequestIdExpired(OutcomeUnknownError):

@@ -155,7 +155,7 @@ class Parts:
         pubsub.reserved.update(dict.fromkeys(REDIRECTING_CHANNELS, node.config.sentinel_master_name.encode()))
         replica.status.on_leader_change.append(switches.check)
         node.budget.read_resident_bytes = platform.resident_bytes
-        self.memory_watch = MemoryWatch(node.budget, node.buffers, self.machine, platform.monotonic)
+        self.memory_watch = MemoryWatch(node.budget, node.buffers, node.replies, self.machine, platform.monotonic)
         """The owner ticks it even while an entry is paused, because that is when the process grows most."""
         replica.runner.long_entries.must_wait = self.memory_watch.delays_entry
         self.duties = Duties(

@@ -130,7 +130,7 @@ class ReplicaParts:
         machine.tables.on_audited = self._audited
         self.room = Room(self.this_node, status, router, self.reserved_memory)
         self.pipeline_parts = PipelineParts(table, lambda: self.this_node.wal_stats)
-        self.forwarder.buffers = self.this_node.buffers
+        machine.replies.meter = self.forwarder.reply_memory = self.this_node.replies
         self.this_node.on_config_changed.append(self._config_changed)
         budget = self.this_node.budget
         self.backpressure = Backpressure(budget, self.this_node.buffers, status, timers, lambda: router.bytes_pending)
@@ -210,6 +210,7 @@ class ReplicaParts:
             self.pubsub,
             self.monitors,
             self.tracking,
+            self.shortcuts.needs_draft,
         )
         self.connections: Connections = Connections(
             machine,

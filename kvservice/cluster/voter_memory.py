@@ -9,13 +9,19 @@ Leaves to the caller: calling ``check`` periodically.
 
 from __future__ import annotations
 
+from typing import Final
+
 from kvservice.cluster.members import Members
 from kvservice.commands.internal.settings import VOTER_MEMORY
 from kvservice.dispatch.internal_client import InternalClient
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import Reply
 from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.held_replies import HeldReplies
 from kvservice.state_machine.tables.voter_memory import VoterMemoryTable
+
+HELD_BYTES_MIN: Final = 1024 * 1024
+"""With more held replies, a single voter writes its limit too, because their room follows from it."""
 
 
 class VoterMemory:
@@ -26,6 +32,7 @@ class VoterMemory:
         self._node = this_node
         self._members = members
         self._table = machine.tables.of(VoterMemoryTable)
+        self._held = machine.tables.of(HeldReplies)
         self._is_asked = False
 
     def check(self) -> None:
@@ -37,7 +44,8 @@ class VoterMemory:
         if smallest_bytes != node.budget.smallest_voter_bytes:
             node.budget.smallest_voter_bytes = smallest_bytes
             node.config_changed(frozenset())
-        is_due = len(voters) > 1 and limits != self._table.limits
+        is_needed = len(voters) > 1 or bool(self._table.limits) or self._held.size_bytes > HELD_BYTES_MIN
+        is_due = is_needed and limits != self._table.limits
         if is_due and not self._is_asked and node.consensus.is_leader:
             self._is_asked = True
             words = [word for name, limit_bytes in limits.items() for word in (name.encode(), b"%d" % limit_bytes)]

@@ -26,7 +26,7 @@ from kvservice.dispatch.clients.deferred import Deferred
 from kvservice.dispatch.clients.earlier_writes import EarlierWrites
 from kvservice.dispatch.clients.lock_calls import LockCalls
 from kvservice.dispatch.clients.monitors import Monitors
-from kvservice.dispatch.clients.multi import MixedTransaction
+from kvservice.dispatch.clients.multi import MixedTransaction, NeedsDraft
 from kvservice.dispatch.clients.pauses import Pauses
 from kvservice.dispatch.clients.pubsub import SUBSCRIBING, PubSub
 from kvservice.dispatch.clients.tracking import Tracking
@@ -90,6 +90,7 @@ class NodeCommands:
         pubsub: PubSub,
         monitors: Monitors,
         tracking: Tracking,
+        needs_draft: NeedsDraft,
     ) -> None:
         self._table = this_node.table
         self._machine = machine
@@ -108,6 +109,7 @@ class NodeCommands:
         self._pubsub = pubsub
         self._monitors = monitors
         self._tracking = tracking
+        self._needs_draft = needs_draft
         self._independent = independent_commands(this_node.table)
         self.scripts = ScriptHost(
             machine,
@@ -296,7 +298,7 @@ class NodeCommands:
     def run_transaction(self, call: ServerCall) -> Pending:
         """Run a queued transaction that contains node commands."""
         self._tracking.remember_transaction(call.session)
-        return MixedTransaction(call, self._watches, self._client, self._run).begin()
+        return MixedTransaction(call, self._watches, self._client, self._run, self._needs_draft).begin()
 
     def end_feeds(self, session: Session) -> None:
         """Stop all pushes to a session: Pub/Sub messages, MONITOR lines and invalidations."""

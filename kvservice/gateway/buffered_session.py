@@ -1,8 +1,8 @@
 """The buffers of one RESP connection, and how they count towards the node's memory.
 
-Guarantees: all buffers count towards the client memory limit (node/client_buffers). Input waits while the requests of
-all clients fill their share (dispatch/limits/backpressure). A client that has not authenticated does not wait for
-memory, and its buffers count in gateway/logins instead, so that they evict no authenticated client.
+Guarantees: replies count in node/reply_memory, and all other buffers in node/client_buffers. Input waits while the
+requests of all clients fill their share (dispatch/limits/backpressure). A client that has not authenticated does not
+wait for memory, and its buffers count in gateway/logins instead, so that they evict no authenticated client.
 Leaves to the subclass (gateway/connection): filling and emptying the buffers, and having them counted afterwards.
 """
 
@@ -68,8 +68,8 @@ class BufferedSession(Session):
         """Encoded replies, written when their batch is done or at the end of the event-loop iteration."""
         self._out_bytes = 0
         self._is_write_paused = False
-        self._buffered_bytes = 0
-        """This connection's share of the node's client memory, as last reported."""
+        self._buffered_bytes = self._reply_bytes = 0
+        """The memory of all its buffers, and of the replies among them, as last reported."""
 
     @property
     def input_bytes(self) -> int:
@@ -214,21 +214,30 @@ class BufferedSession(Session):
         self.coming_bytes += size_bytes
         self._count_buffers()
 
+    @property
+    def taken_bytes(self) -> int | None:
+        """The output that has reached the client; None while the node is not waiting for it to read."""
+        raise NotImplementedError
+
     def evict(self) -> None:
         """Close the connection because the node's client memory limit is exceeded."""
         self.close(after_replies=False)
 
     def _count_buffers(self) -> None:
         """Report this connection's buffer memory to the node-wide limit, which may evict clients."""
-        size = 0
+        other_bytes = reply_bytes = 0
         if not (self.is_closed or self._awaits_login):
-            size = self._parser.partial_bytes + self._unsent.memory_bytes + self.coming_bytes
-            size += self._kept_input_bytes + self._blocked_bytes
-            size += self._encoded_bytes if self._is_write_paused else 0
-            size += self.transaction.bytes if self.transaction is not None else 0
-        if size != self._buffered_bytes:
-            self._buffered_bytes = size
-            self._this_node.buffers.hold(self, size)
+            unsent = self._unsent
+            other_bytes = self._parser.partial_bytes + self._kept_input_bytes + self._blocked_bytes
+            other_bytes += unsent.push_memory_bytes + (self.transaction.bytes if self.transaction is not None else 0)
+            reply_bytes = unsent.memory_bytes - unsent.push_memory_bytes + self.coming_bytes
+            reply_bytes += self._encoded_bytes if self._is_write_paused else 0
+        if (other_bytes + reply_bytes, reply_bytes) == (self._buffered_bytes, self._reply_bytes):
+            return
+        self._buffered_bytes, self._reply_bytes = other_bytes + reply_bytes, reply_bytes
+        self._this_node.buffers.hold(self, other_bytes)
+        # That may have closed the connection.
+        self._this_node.replies.hold(self, self._reply_bytes)
 
     def _drop_buffers(self) -> None:
         self._backpressure.forget(self)

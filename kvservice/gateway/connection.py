@@ -604,7 +604,7 @@ class Connection(BufferedSession, asyncio.Protocol):
         if stall is None or self._phase is not OPEN or not self._waits_for_client or self._is_input_full:
             return False
         # A client that only reads slowly must get nobody evicted. For one that cannot go on, the node chooses whom.
-        return stall.has_long_stopped_reading if self._this_node.buffers.is_nearly_full else stall.has_stopped_reading
+        return stall.has_long_stopped_reading if self._this_node.replies.is_nearly_full else stall.has_stopped_reading
 
     def _watch_stall(self) -> None:
         """Begin or stop to receive ahead, and check on the client for as long as that may change something."""
@@ -636,6 +636,11 @@ class Connection(BufferedSession, asyncio.Protocol):
         else:
             # The kernel may have taken enough output for the commands to go on, and too little for resume_writing.
             self._resume_reading()
+
+    @property
+    def taken_bytes(self) -> int | None:
+        """The output that has reached the client; None while the node is not waiting for it to read."""
+        return self._taken_bytes if self._is_write_paused else None
 
     @property
     def _taken_bytes(self) -> int:

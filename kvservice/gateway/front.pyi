@@ -56,6 +56,7 @@ class Front:
         is_short_read: Callable[..., bool],
         growth_check: Callable[[int], object],
         reserve_growth: Callable[..., bool],
+        needs_draft: Callable[..., bool],
         together: frozenset[bytes],
     ) -> None:
         """Set those methods of ``Shortcuts``, and the names of the commands that keep their input undivided."""

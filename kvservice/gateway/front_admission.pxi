@@ -79,5 +79,22 @@ cdef bint reserve_growth(Transport transport, const Command* command, Py_ssize_t
         for args in decode_commands(command.text[: command.end - EXEC_BYTES - command.text]):
             cut_again(inner.end, command.end, specs, &inner)
             commands.append((<object>specs.specs[inner.spec].command, args))
-    follows_move = transport._follows_move or (transport._server != FRONT and transport._session.has_pending_move)
-    return front._reserve_growth(transport._db, commands, collected_bytes(front) + size, follows_move)
+    return front._reserve_growth(transport._db, commands, collected_bytes(front) + size, follows_move(transport))
+
+
+cdef bint needs_draft(Transport transport, const Command* whole) except -1:
+    """Likewise ask ``Shortcuts.needs_draft`` about a transaction."""
+    cdef Front front = transport._front
+    cdef const Specs* specs = front._bounds.specs
+    cdef Command inner
+    cdef list specs_inside = [], inside = []
+    inner.end = whole.text
+    for _ in range(whole.text_size):
+        cut_again(inner.end, whole.end, specs, &inner)
+        specs_inside.append(<object>specs.specs[inner.spec].command)
+        inside.append(arguments_of(&inner, specs))
+    return front._needs_draft(transport._db, specs_inside, inside, follows_move(transport))
+
+
+cdef inline bint follows_move(Transport transport) except -1:
+    return transport._follows_move or (transport._server != FRONT and transport._session.has_pending_move)

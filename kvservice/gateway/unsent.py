@@ -34,7 +34,7 @@ class _Delivery:
 class Unsent:
     """The output queue of one client."""
 
-    __slots__ = ("deliveries", "memory_bytes", "pushed_bytes", "size_bytes")
+    __slots__ = ("deliveries", "memory_bytes", "push_memory_bytes", "pushed_bytes", "size_bytes")
 
     def __init__(self) -> None:
         self.deliveries: deque[_Delivery] = deque()
@@ -44,6 +44,8 @@ class Unsent:
         """The part of ``size_bytes`` that is push messages."""
         self.memory_bytes = 0
         """Memory held by the queue."""
+        self.push_memory_bytes = 0
+        """The part of ``memory_bytes`` that is push messages."""
 
     def add_replies(self, replies: list[Reply], protocol: int) -> None:
         """Queue replies. They are encoded in ``protocol`` even if a later HELLO switches the connection's."""
@@ -65,6 +67,7 @@ class Unsent:
     def add_push(self, encoded: bytes) -> None:
         """Queue encoded push messages."""
         self.pushed_bytes += len(encoded)
+        self.push_memory_bytes += len(encoded) + DELIVERY_BYTES
         self._add(_Delivery(_cut(encoded), len(encoded), len(encoded), is_push=True))
 
     def next_slice(self) -> bytes:
@@ -82,13 +85,15 @@ class Unsent:
             if encoded:
                 return encoded
             if encoded is None:
-                self.memory_bytes -= self.deliveries.popleft().memory_bytes + DELIVERY_BYTES
+                freed_bytes = self.deliveries.popleft().memory_bytes + DELIVERY_BYTES
+                self.memory_bytes -= freed_bytes
+                self.push_memory_bytes -= freed_bytes if first.is_push else 0
         return b""
 
     def clear(self) -> None:
         """Drop everything that is queued."""
         self.deliveries.clear()
-        self.size_bytes = self.pushed_bytes = self.memory_bytes = 0
+        self.size_bytes = self.pushed_bytes = self.memory_bytes = self.push_memory_bytes = 0
 
     def _add(self, delivery: _Delivery) -> None:
         self.deliveries.append(delivery)

@@ -20,17 +20,18 @@ from kvservice.cluster.index_offset import index_offset
 from kvservice.cluster.members import Members
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
+from kvservice.errors import ReplyTooLarge
 from kvservice.grpc.call_batches import Client
 from kvservice.grpc.callers import address_of, is_tls
 from kvservice.grpc.calls import CallContext, Gate, Response, UnaryCall, encoded, end_with
 from kvservice.grpc.commands import check_database
-from kvservice.grpc.convert import ReplyDropped, ReplyTooLarge
+from kvservice.grpc.convert import too_large
 from kvservice.grpc.encoding import encode_response
 from kvservice.grpc.request_ids import age_ms_of
 from kvservice.grpc.responses import Layout
 from kvservice.grpc.session import ApiSession, Step, Steps
 from kvservice.grpc.steps import Caller, Declaration, Fields, Identified, Write
-from kvservice.grpc.unsent import UnsentAnswers
+from kvservice.grpc.unsent import SHORT_BYTES_MAX, UnsentAnswers
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.reply_size import size_of
@@ -60,6 +61,7 @@ class Declared:
 class Answered(NamedTuple):
     """A step that has run in a batch, and whose long reply has to wait for its turn to be encoded."""
 
+    args: Args
     reply: Reply
 
 
@@ -168,7 +170,7 @@ class Backend:
         while True:
             if isinstance(step, Answered):
                 session.keep(self._loop.create_future(), [step.reply])
-                result = await self._in_turn(context, session, step.reply)
+                result = await self._in_turn(context, session, step.args, step.reply)
             elif callable(step):
                 session.choose(caller.database, caller.is_stale)
                 result = await step(session)
@@ -199,7 +201,7 @@ class Backend:
         args: Args,
         read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED,
     ) -> Reply:
-        """Run one command for a unary call and return its reply. Raise InvalidField, SessionEnded, ReplyDropped."""
+        """Run one command for a unary call and return its reply. Raise InvalidField, SessionEnded, ReplyTooLarge."""
         check_database(database, self.machine)
         session = self.session(context, read_mode)
         session.select(database)
@@ -207,21 +209,18 @@ class Backend:
 
     async def _run(self, context: CallContext, session: ApiSession, args: Args) -> Reply:
         [reply] = await session.run([args])
-        return await self._in_turn(context, session, reply)
+        return await self._in_turn(context, session, args, reply)
 
-    async def _in_turn(self, context: CallContext, session: ApiSession, reply: Reply) -> Reply:
-        if (size_bytes := size_of(reply)) <= self.config.grpc_max_message_bytes:
-            await self._unsent.wait_to_encode(context, size_bytes)
+    async def _in_turn(self, context: CallContext, session: ApiSession, args: Args, reply: Reply) -> Reply:
+        """Return a reply when it may be encoded. That of a write is sent however long it is. Raise ReplyTooLarge."""
+        if (size_bytes := size_of(reply)) > SHORT_BYTES_MAX:
+            has_written = self.table.may_write(args)
+            if size_bytes > self.config.grpc_max_message_bytes and not has_written:
+                raise too_large(size_bytes, self.config.grpc_max_message_bytes)
+            await self._unsent.wait_to_encode(context, size_bytes, has_written=has_written)
         if session.is_evicted:
-            raise ReplyDropped
+            raise ReplyTooLarge
         return reply
-
-    def check_size(self, reply: Reply) -> int:
-        """Return the size of a reply. Raise ReplyTooLarge if it cannot be sent, before encoding doubles its memory."""
-        size_bytes, size_bytes_max = size_of(reply), self.config.grpc_max_message_bytes
-        if size_bytes > size_bytes_max:
-            raise ReplyTooLarge(size_bytes, size_bytes_max)
-        return size_bytes
 
     def session(self, context: CallContext, read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED) -> ApiSession:
         """Return the session of a call, in a read mode. Raise InvalidField."""
@@ -234,8 +233,8 @@ class Backend:
     def open_call(self, context: CallContext, user: bytes) -> Iterator[ApiSession]:
         """Give a call its session, for the duration of the ``with`` block.
 
-        Closing the session from outside cancels the block, which then raises SessionEnded, ReplyDropped if the client
-        memory limit was the cause, or the session's own ``error_when_closed``.
+        Closing the session from outside cancels the block, which then raises SessionEnded, ReplyTooLarge if the node's
+        memory was the cause, or the session's own ``error_when_closed``.
         """
         session = self._open[context] = ApiSession(
             self.machine, self.this_node, self._ids, self._timers, self._connections, address_of(context), self._loop

@@ -28,14 +28,14 @@ from kvservice.commands.internal.request_ids import COMMAND_AT, GROWING, ONCE
 from kvservice.commands.internal.txn import TXN, commands_in
 from kvservice.dispatch.admission.plain_commands import is_plain
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.forwarding.replies_for_peers import ReplyTooLong
 from kvservice.dispatch.status import Timers, UniqueIds
-from kvservice.errors import CommitTimeout, DeadlinePassed, RedanError, RepliesTooLarge
+from kvservice.errors import CommitTimeout, DeadlinePassed, RedanError, RepliesTooLarge, ReplyTooLarge
 from kvservice.grpc.session import ApiSession, SessionEnded
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.auditing import MANY_KEYS
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.returned_data import returns_data
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
@@ -43,8 +43,6 @@ from replication.feature_level import NEWEST_LEVEL
 
 SPARE_MAX: Final = 16
 """Sessions that are kept for further batches. Making one costs as much as several calls."""
-RETURN_VALUES: Final = ("getdel", "getex", "getset")
-"""The quick writes whose reply is a stored value, apart from SET with GET."""
 
 log = Log("grpc")
 
@@ -226,7 +224,7 @@ class CallBatch(ApiSession):
         """Return whether a command has had no effect, and might succeed in a batch of its own."""
         if error.reason == DeadlinePassed.reason:
             return self._timers.now() < submission.due_s
-        return error.reason == RepliesTooLarge.reason or (error.reason == ReplyTooLong.reason and not self.may_write)
+        return error.reason == RepliesTooLarge.reason or (error.reason == ReplyTooLarge.reason and not self.may_write)
 
     def evict(self) -> None:
         """Give up the replies that have arrived. Reads run again, so that only those with long replies can fail."""
@@ -494,10 +492,7 @@ def _may_share(spec: CommandSpec) -> bool:
 
 def _returns_value(spec: CommandSpec, args: Args) -> bool:
     """Return whether a quick command, which may have a request id, is a write whose reply may be long."""
-    if spec.name != "set":
-        return spec.name in RETURN_VALUES
-    options = args[COMMAND_AT + 3 :] if args[0] in (GROWING, ONCE) else args[3:]
-    return b"GET" in map(bytes.upper, options)
+    return spec.is_write and returns_data(spec, args[COMMAND_AT:] if args[0] in (GROWING, ONCE) else args)
 
 
 def _still_wanted(submissions: list[Submission]) -> list[Submission]:

@@ -32,7 +32,6 @@ from kvservice.dispatch.limits.backpressure import SHORT_REQUEST_BYTES
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword, forget_frames
 from kvservice.grpc.callers import address_of, authorization_of, await_new_password, certificate_user_of, user_of
 from kvservice.grpc.cluster_ids import check_cluster, cluster_named_by
-from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.decoded_memory import FIELD_BYTES
 from kvservice.grpc.field_counts import count_fields, layout_of
 from kvservice.grpc.front_context import FrontContext
@@ -287,10 +286,8 @@ async def _take_decoded(gate: Gate, decoder: Decoder, raw: bytes) -> int:
 
 
 def encoded(gate: Gate, context: CallContext, response: Response) -> bytes:
-    """Encode the response of a unary call. Raise ReplyTooLarge."""
+    """Encode the response of a unary call."""
     message = response.SerializeToString()
-    if len(message) > gate.message_bytes_max:
-        raise ReplyTooLarge(len(message), gate.message_bytes_max)
     if (sent := gate.unsent.count(context, len(message))) is not None:
         context.add_done_callback(lambda _context: sent())  # type: ignore[arg-type]  # the stubs want a class
     return message
@@ -354,7 +351,7 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
                             if is_first:
                                 is_first = False
                                 await send_headers(context)
-                            await gate.unsent.write(context, response.SerializeToString())
+                            await gate.unsent.write_read(context, response.SerializeToString())
                 return
             except Exception as exception:
                 error = gate.as_error(method.name, exception)

@@ -13,11 +13,11 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.descriptor import Descriptor
 
-from kvservice.grpc.convert import LEVELS_MAX, ReplyTooDeep, ReplyTooLarge
+from kvservice.grpc.convert import LEVELS_MAX, ReplyTooDeep, too_large
 from kvservice.grpc.responses import Layout, encode_value
 from kvservice.protocol.long_reply import ENCODED_LISTS
 from kvservice.protocol.reply import ByProtocol, ErrorReply, MapReply, PairsReply, Reply, SetReply
-from kvservice.protocol.reply_size import size_of, slices_of
+from kvservice.protocol.reply_size import HEAD_BYTES, size_of, slices_of
 from redan.kv.v1 import kv_pb2
 from replication.protobuf_fields import varint
 
@@ -86,9 +86,17 @@ class _Encoder:
                 length += self._close(entry, _FIRST, b"", size)
         else:
             kind = _SET if isinstance(reply, SetReply) else _ARRAY
-            for element in reply.pairs() if isinstance(reply, PairsReply) else reply:
-                length += await self.put(_FIRST, element, level + 2)
+            for run, is_short in slices_of(reply.pairs() if isinstance(reply, PairsReply) else reply):
+                length += await (self._put_short(run, level + 2) if is_short else self.put(_FIRST, run[0], level + 2))
         return self._close(start, tag, kind + varint(length), length)
+
+    async def _put_short(self, elements: list[Reply], level: int) -> int:
+        """Append elements of an array as one part. As separate objects, they would take many times their size."""
+        if level >= LEVELS_MAX:
+            raise ReplyTooDeep
+        encoded = b"".join([encode_value(_FIRST[0], element, level) for element in elements])
+        await self.add(encoded, size_of(elements) // HEAD_BYTES)
+        return len(encoded)
 
     def _open(self) -> int:
         self.parts.append(b"")
@@ -117,8 +125,8 @@ def _is_value(kind: Descriptor, name: str) -> bool:
     return kind.fields_by_name[name].message_type is kv_pb2.Value.DESCRIPTOR
 
 
-async def encode_values(replies: list[Reply], limit_bytes: int, head: bytes = b"") -> bytes:
-    """Return ``head`` followed by the replies, encoded as the field ``values`` of PipelineResponse.
+async def encode_values(replies: list[Reply], limit_bytes: int, head: bytes = b"") -> list[bytes]:
+    """Return ``head`` followed by the replies, encoded as the field ``values`` of PipelineResponse, in parts.
 
     A reply is replaced by an error if it is nested too deeply, or does not fit into what the encoded replies before
     it have left of ``limit_bytes``. A short one is always sent, because the error would be longer.
@@ -133,7 +141,7 @@ async def encode_values(replies: list[Reply], limit_bytes: int, head: bytes = b"
             # The size is estimated, because encoding a reply that is too large would double its memory.
             size = size_of(reply)
             if (len(reply) if type(reply) is bytes else size) > SHORT_BYTES_MAX and total + size > limit_bytes:
-                await encoder.put(_VALUES, ErrorReply(ReplyTooLarge(size, limit_bytes)), 1)
+                await encoder.put(_VALUES, ErrorReply(too_large(size, limit_bytes)), 1)
                 continue
             start = len(encoder.parts)
             try:
@@ -141,7 +149,7 @@ async def encode_values(replies: list[Reply], limit_bytes: int, head: bytes = b"
             except ReplyTooDeep as error:
                 del encoder.parts[start:]
                 await encoder.put(_VALUES, ErrorReply(error), 1)
-    return b"".join(encoder.parts)
+    return encoder.parts
 
 
 def encode_short_values(replies: list[Reply], limit_bytes: int) -> bytes | None:

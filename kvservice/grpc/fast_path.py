@@ -32,7 +32,6 @@ from kvservice.grpc.call_batches import CallBatches, Client
 from kvservice.grpc.callers import address_in, user_of
 from kvservice.grpc.calls import Decoder, Gate
 from kvservice.grpc.cluster_ids import check_cluster
-from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.grpc.encoding import LONG_BYTES
 from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, ending_of, text_of
 from kvservice.grpc.front_server import FrontServer, Method
@@ -112,9 +111,10 @@ class BatchedCall(Caller):
         size_bytes = size_of(reply)
         if size_bytes > SHORT_BYTES_MAX and not (
             (size_bytes <= LONG_BYTES or (type(reply) is bytes and size_bytes <= ITERATION_BYTES))
-            and fast_path.gate.unsent.claim(size_bytes)
+            and size_bytes <= fast_path.message_bytes_max
+            and fast_path.gate.unsent.claim_at_once(self._call.unsent_bytes, size_bytes)
         ):
-            self._go_on_in_task(Answered(reply))
+            self._go_on_in_task(Answered(self.args, reply))
             return
         try:
             step = resume(self._steps, reply)
@@ -137,13 +137,11 @@ class BatchedCall(Caller):
         except Exception as exception:
             self.fail(fast_path.gate.as_error(self._method.declared.method.name, exception))
             return
-        if len(message) > fast_path.message_bytes_max:
-            self.fail(ReplyTooLarge(len(message), fast_path.message_bytes_max))
-        elif self._call.answer(message):
+        if self._call.answer(message):
             self._release()
             fast_path.count_success(self._method, self._size_bytes, self._started_ns)
         else:
-            self._end("CANCELLED" if self._call.is_cancelled else ReplyTooLarge.grpc_status)
+            self._end("CANCELLED")
 
     def fail(self, error: RedanError) -> None:
         """End the call with a status."""

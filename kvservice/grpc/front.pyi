@@ -16,7 +16,6 @@ class Front:
     unsent_bytes_max: int
     overloaded: tuple[Any, ...]
     unread: tuple[Any, ...]
-    dropped: tuple[Any, ...]
     hold: Callable[[Any, int], object]
     may_read: Callable[[Any, int, int], bool]
     accepts: Callable[..., bool]

@@ -17,15 +17,15 @@ Until then it is closed if it is idle or does not read, and may be dropped for a
 
 Guarantees: once per poll, ``on_calls`` receives all calls whose request is complete and all newly opened request
 streams. Responses given during that callback are sent with one system call per connection. A client is read one slice
-at a time. Memory is bounded for headers, for the size and number of requests not yet handed over, and for responses
-that a client does not read; a response stream that has started is bounded by ``write`` instead. Unsent response bytes
-are reported to ``hold``. Calls with unsent responses are reset when their connection is evicted, or when it is over its
-limit and reads nothing for a whole tick.
+at a time. Memory is bounded for headers, and for the size and number of requests not yet handed over. A connection with
+too many unsent response bytes gets no new calls, and those bytes are reported to ``hold``. Calls with unsent responses
+are reset when their connection is evicted, or when it is over its limit and reads nothing for a whole tick.
 Leaves to the caller: running the calls and their deadlines, calling ``tick`` every few seconds, and calling ``flush``
 after responding outside a poll. Callbacks made during a poll must not raise.
 Reference: RFC 9113; gRPC over HTTP/2; epoll(7).
 """
 
+from collections import deque
 from time import monotonic
 from zlib import MAX_WBITS, decompressobj
 from zlib import error as ZlibError
@@ -190,6 +190,11 @@ cdef class Connection:
     def address(self) -> str:
         """The client's address, for log messages."""
         return self.peer.partition(":")[2]
+
+    @property
+    def taken_bytes(self) -> int:
+        """The response bytes that the client has taken so far."""
+        return self._sent_bytes
 
     def evict(self) -> None:
         """Reset the calls that have unsent responses. Other calls continue."""
@@ -474,10 +479,9 @@ cdef class Front:
     cdef public tuple overloaded
     """Arguments of ``finish`` for a call that exceeds ``request_bytes_max`` or ``requests_max``."""
     cdef public Py_ssize_t unsent_bytes_max
-    """Unsent response bytes per connection at which new calls are refused and long first responses are dropped."""
+    """Unsent response bytes per connection at which new calls are refused."""
     cdef public tuple unread
-    cdef public tuple dropped
-    """Arguments of ``finish`` for a call that is refused at that limit, and for one whose response is dropped."""
+    """Arguments of ``finish`` for a call that is refused at that limit."""
     cdef public object hold
     """Called with a connection and its unsent response bytes. It may ``evict`` any connection."""
     cdef public object may_read
@@ -508,7 +512,7 @@ cdef class Front:
         self.request_bytes_max = 1024 * 1024 * 1024
         self.requests_max = 10_000
         self.unsent_bytes_max = 256 * 1024 * 1024
-        self.overloaded = self.unread = self.dropped = (8, b"overloaded", [])
+        self.overloaded = self.unread = (8, b"overloaded", [])
         self.hold = self.on_stalled = self.flush_soon = self.expire_soon = self.accepts = lambda *_arguments: None
         self.may_read = self.on_resumed = self.on_ended = lambda *_arguments: True
         self._epoll = epoll_create1(EPOLL_CLOEXEC)

@@ -134,7 +134,7 @@ cdef class Call:
     # Sending
     cdef bytes _sending
     cdef Py_ssize_t _sent
-    cdef list _queue
+    cdef object _queue
     cdef Py_ssize_t _queued
     """Bytes that nghttp2 has not taken yet. The connection's count includes a message until all of it is taken."""
     cdef list _trailers
@@ -161,6 +161,11 @@ cdef class Call:
     def unsent_bytes(self) -> int:
         """Unsent response bytes of the whole connection."""
         return self._connection._unsent_bytes
+
+    @property
+    def taken_bytes(self) -> int:
+        """The response bytes that the client has taken on the whole connection."""
+        return self._connection._sent_bytes
 
     @property
     def credentials(self):
@@ -442,9 +447,6 @@ cdef class Call:
         """Finish with a single message and status OK; return whether the message was queued. Hot path."""
         if self._is_closed or self._is_finished:
             return False
-        if not self._has_room(PyBytes_GET_SIZE(message)):
-            self._drop_answer()
-            return False
         self._is_finished = True
         self._put_message(message)
         return True
@@ -453,23 +455,22 @@ cdef class Call:
         """Send one message of a response stream; return whether the caller should wait for ``on_room``."""
         if self._is_closed or self._is_finished:
             return False
-        if not self._has_begun and not self._has_room(PyBytes_GET_SIZE(message)):
-            self._drop_answer()
-            return False
         self._put_message(message)
+        return self._is_backed_up()
+
+    def write_parts(self, list parts not None) -> bool:
+        """Like ``write``, for a message that is not joined. Each part is freed once it is sent."""
+        if self._is_closed or self._is_finished:
+            return False
+        self._put(_prefix_of(sum(map(len, parts))))
+        for part in filter(None, parts):
+            self._put(part)
+        self._begin()
         return self._is_backed_up()
 
     cdef bint _is_backed_up(self) noexcept:
         """Return whether the servicer should wait. A limited call stays in its quota until all its output is taken."""
         return self._queued > (0 if self.is_limited else QUEUED_BYTES)
-
-    cdef bint _has_room(self, Py_ssize_t size) noexcept:
-        """Return whether a call's first response may be queued. Short ones are bounded by the number of streams."""
-        return size <= COPIED_BYTES_MAX or self._connection._unsent_bytes < self._connection._front.unsent_bytes_max
-
-    cdef int _drop_answer(self) except -1:
-        code, text, trailers = self._connection._front.dropped
-        return self._end_with(code, text, trailers)
 
     cdef int _put_message(self, bytes message) except -1:
         if PyBytes_GET_SIZE(message) <= COPIED_BYTES_MAX:
@@ -486,7 +487,7 @@ cdef class Call:
         if self._sending is None:
             self._sending = part
         elif self._queue is None:
-            self._queue = [part]
+            self._queue = deque((part,))
         else:
             self._queue.append(part)
         return 0
@@ -619,7 +620,7 @@ cdef ssize_t _next_bytes(
         call._sent += size
         if call._sent == PyBytes_GET_SIZE(call._sending):
             call._connection._unsent_bytes -= call._sent
-            call._sending = call._queue.pop(0) if call._queue else None
+            call._sending = call._queue.popleft() if call._queue else None
             call._sent = 0
     call._queued -= given
     call._connection._sent_bytes += given

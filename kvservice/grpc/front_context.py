@@ -59,6 +59,13 @@ class Call(Protocol):
     def unsent_bytes(self) -> int:
         """Unsent response bytes of the whole connection."""
 
+    @property
+    def taken_bytes(self) -> int:
+        """The response bytes that the client has taken on the whole connection."""
+
+    def write_parts(self, parts: list[bytes]) -> bool:
+        """Like ``write``, for a message that is not joined."""
+
     def lift_limits(self) -> bool:
         """Treat the call as authenticated from now on; return False if part of its request was discarded."""
 
@@ -217,6 +224,10 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         """Unsent response bytes of the whole connection."""
         return self._call.unsent_bytes
 
+    def count_taken_bytes(self) -> int:
+        """Return the response bytes that the client has taken on the whole connection."""
+        return self._call.taken_bytes
+
     async def send_initial_metadata(self, initial_metadata: Any) -> None:
         """Send the response headers now. Custom initial metadata is not supported."""
         assert not initial_metadata, "headers of a servicer are not sent"
@@ -225,7 +236,15 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
 
     async def write(self, message: Any) -> None:
         """Send a message; return when the client has read enough for another one."""
-        is_much = self._call.write(self._serialize(message) if self._serialize is not None else message)
+        await self._sent(self._call.write(self._serialize(message) if self._serialize is not None else message))
+
+    async def write_parts(self, parts: list[bytes]) -> None:
+        """Like ``write``, for an encoded message that is not joined. This empties the list."""
+        is_much = self._call.write_parts(parts)
+        parts.clear()
+        await self._sent(is_much)
+
+    async def _sent(self, is_much: bool) -> None:
         self._flush_soon()
         if is_much:
             room = Event()

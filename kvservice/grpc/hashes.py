@@ -61,7 +61,6 @@ class HashCalls:
         key = check_key(request.key, "key", self._config)
         args = [b"HMGET", key, *check_values(request.fields[:], "fields", self._config)]
         values = list_of((yield caller.read(request, args)))
-        self._backend.check_size(values)
         return {"lookups": values}
 
     def get_all(self, request: kv_pb2.HashGetAllRequest, caller: Caller) -> Steps[Fields]:
@@ -69,7 +68,6 @@ class HashCalls:
         key = check_key(request.key, "key", self._config)
         fields = succeeded((yield caller.read(request, [b"HGETALL", key])))
         assert isinstance(fields, dict)
-        self._backend.check_size(fields)
         return {"entries": fields.items()}
 
     def delete(self, request: kv_pb2.HashDeleteRequest, caller: Caller) -> Steps[Fields]:

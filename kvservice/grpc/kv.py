@@ -31,7 +31,7 @@ from kvservice.grpc.commands import (
     succeeded,
     ttl_ms,
 )
-from kvservice.grpc.convert import HEADER_BYTES, with_room_for_writes
+from kvservice.grpc.convert import too_large
 from kvservice.grpc.encoding import EncodedResponse
 from kvservice.grpc.lease_access import check_attach
 from kvservice.grpc.pipeline import Pipeline
@@ -92,7 +92,9 @@ class KeyValueService:
             found = yield from content_steps(self._backend.table, request.key, lambda: caller.index)
         else:
             found = yield from version_steps(request.key, lambda: caller.index)
-        self._backend.check_size(found.content)
+        # Giving the key a version is a write, but the call only reads.
+        if (size_bytes := size_of(found.content)) > self._config.grpc_max_message_bytes:
+            raise too_large(size_bytes, self._config.grpc_max_message_bytes)
         caller.index = found.log_index
         fields: Fields = {"version": found.version, "type": found.type_name}
         if found.content is not None:
@@ -175,7 +177,6 @@ class KeyValueService:
         args = [b"MGET", *check_keys(request.keys[:], self._config)]
         values = succeeded((yield caller.read(request, args)))
         assert isinstance(values, list)
-        self._backend.check_size(values)
         return {"lookups": values}
 
     def multi_set(self, request: kv_pb2.MultiSetRequest, caller: Caller) -> Steps[Fields]:
@@ -228,7 +229,6 @@ class KeyValueService:
             raise InvalidField("args", error.text)
         command = caller.wrapped(request, args)
         reply = succeeded((yield caller.read(request, command)))
-        self._backend.check_size(reply)
         return {"value": reply}
 
     def txn(self, request: kv_pb2.TxnRequest, caller: Caller) -> Steps[Fields]:
@@ -236,10 +236,6 @@ class KeyValueService:
         command = txn(request, self._config, self._backend.table)
         reply = succeeded((yield caller.once(request, command)))
         has_held, values = list_of(reply)
-        if size_of(reply) > (limit_bytes := self._config.grpc_max_message_bytes) - HEADER_BYTES:
-            branch = [command.args[:] for command in (request.success if has_held else request.failure)]
-            values = with_room_for_writes(self._backend.table, branch, values, limit_bytes)
-            self._backend.check_size(values)
         return {"succeeded": has_held, "values": values}
 
     async def pipeline(self, context: CallContext) -> None:

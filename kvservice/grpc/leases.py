@@ -69,7 +69,6 @@ class LeaseCalls:
         caller.choose(0, request.read_mode)
         args = [GET, number, b"%d" % request.with_attached]
         remaining_ms, milliseconds, keys, locks = list_of((yield args))
-        self._backend.check_size([keys, locks])
         return {
             "remaining": duration_of(remaining_ms),
             "ttl": duration_of(milliseconds),

@@ -60,7 +60,6 @@ class ListCalls:
         args = [b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % (request.count or 1)]
         args = [b"BLMPOP", seconds_of(request.wait), *args] if request.HasField("wait") else [b"LMPOP", *args]
         popped = list_of((yield caller.once(request, args)))
-        self._backend.check_size(popped)
         key, values = popped or (None, [])
         return {"key": key, "values": values}
 
@@ -81,7 +80,6 @@ class ListCalls:
         """LRANGE."""
         args = [b"LRANGE", check_key(request.key, "key", self._config), *_bounds(request)]
         values = list_of((yield caller.read(request, args)))
-        self._backend.check_size(values)
         return {"values": values}
 
     def length(self, request: kv_pb2.ListLengthRequest, caller: Caller) -> Steps[Fields]:

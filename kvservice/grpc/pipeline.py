@@ -7,7 +7,7 @@ arrives, and a short response is sent as soon as the replies are there.
 Guarantees: each batch gets one response, in order, with one value per command. A stream error is reported after the
 responses to all earlier batches. At most ``BATCHES_MAX`` batches, of ``BATCH_BYTES`` in total (plus the last one), are
 in the stream's window. A client may send many more before it reads, so an answered batch leaves the window early if
-node/client_buffers has room for its replies. No batch is run while ``output_buffer_bytes_max`` of replies are unsent.
+node/reply_memory has room for its replies. No batch is run while ``output_buffer_bytes_max`` of replies are unsent.
 A stream reads ahead only while its decoded commands take less than half of the room that is left for them
 (grpc/decoded_memory). A stream that is closed from outside stops immediately, and its client gets the status after the
 response that is being sent.
@@ -57,6 +57,8 @@ REFUSAL_BYTES: Final = 512
 """The error of a refused command, which is kept until its response is written."""
 UNREAD_BATCH_BYTES: Final = 1024
 """What an answered batch takes beside its replies."""
+MESSAGE_BYTES_MAX: Final = 1023 * 1024 * 1024
+"""Of the response to a batch that has written. The client packages take 1 GiB."""
 CHECK_SECONDS: Final = 0.5
 """How long the response to resent reads waits for the next batch. A client may send none until it has the response."""
 
@@ -125,6 +127,7 @@ class Pipeline:
         reader: Task[None] = self._loop.create_task(self._read(session))
         context = self._context if isinstance(self._context, FrontContext) else None
         if context is not None:
+            session.count_taken_bytes = context.count_taken_bytes
             session.on_complete = partial(self._respond_at_once, context, session)
             context.take_at_once = partial(self._take_at_once, context, session, reader)
         try:
@@ -231,12 +234,12 @@ class Pipeline:
         """Wait until a batch is answered or written. Nothing reports that other clients have freed their buffers."""
         self._room.clear()
         with suppress(TimeoutError):
-            async with timeout(POLL_SECONDS if self._backend.this_node.buffers.is_nearly_full else None):
+            async with timeout(POLL_SECONDS if self._backend.this_node.replies.is_nearly_full else None):
                 await self._room.wait()
 
     def _may_leave_window(self) -> bool:
         """Return whether the oldest batch of the window has its replies, and the node has room to keep them."""
-        if not self._window or self._backend.this_node.buffers.is_nearly_full:
+        if not self._window or self._backend.this_node.replies.is_nearly_full:
             return False
         replies = self._window[0].submitted.replies
         return replies.done() and not replies.cancelled() and replies.exception() is None
@@ -352,13 +355,15 @@ class Pipeline:
         if self._order.is_unchecked(replies):
             await self._await_check(replies)
         self._order.note_sent(replies)
-        limit_bytes, unsent = self._gate.message_bytes_max - HEADER_BYTES, self._gate.unsent
-        size_bytes = size_of(replies)
-        await unsent.wait_to_encode(self._context, min(size_bytes, limit_bytes), is_stream=True)
-        message = await encode_values(replies, limit_bytes, self._head_of(batch))
-        # The server makes another copy, and the client may never read it.
+        has_written, unsent = batch.submitted.has_written, self._gate.unsent
+        limit_bytes = MESSAGE_BYTES_MAX if has_written else self._gate.message_bytes_max - HEADER_BYTES
+        size_bytes = min(size_of(replies), limit_bytes)
+        await unsent.wait_to_encode(self._context, size_bytes, has_written=has_written, is_stream=True)
+        parts = await encode_values(replies, limit_bytes, self._head_of(batch))
+        # The server counts the message from now on, and the client may never read it.
         replies.clear()
-        await unsent.write(self._context, message)
+        session.release(batch.submitted.replies)
+        await unsent.write_parts(self._context, parts)
         self._end(session, batch)
         return True
 

@@ -35,6 +35,5 @@ def read_members(
             args += [b"MATCH", match]
         following, texts = list_of((yield caller.read(request, args)))
         if count == 1 or sum(map(len, texts)) <= PAGE_BYTES:
-            backend.check_size(texts)
             return texts, token_at(backend, asked, int(following))
         count = max(1, count // FEWER)

@@ -46,7 +46,7 @@ from kvservice.grpc.calls import Gate, bidirectional, server_streaming, unary
 from kvservice.grpc.change_feed import ChangeFeedService
 from kvservice.grpc.cluster import ClusterService
 from kvservice.grpc.compare_and_swap import CompareAndSwap
-from kvservice.grpc.convert import UNREAD, ReplyDropped
+from kvservice.grpc.convert import UNREAD
 from kvservice.grpc.fast_path import FastPath
 from kvservice.grpc.front_context import ending_of
 from kvservice.grpc.front_server import FrontServer, as_server
@@ -106,7 +106,8 @@ def options(config: Config, connections_max: int) -> list[tuple[str, int]]:
     return [
         ("grpc.so_reuseport", 1),
         ("grpc.max_receive_message_length", config.grpc_max_message_bytes),
-        ("grpc.max_send_message_length", config.grpc_max_message_bytes),
+        # The reply to a write is sent however long it is.
+        ("grpc.max_send_message_length", -1),
         ("grpc.max_allowed_incoming_connections", connections_max),
         ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
         ("grpc.max_connection_idle_ms", IDLE_MS),
@@ -159,7 +160,7 @@ class ApiServer:
         """The listening address. After ``start`` it has the port that was actually bound."""
         self.tls_address: HostPort | None = None
         """The TLS listening address, set by ``start``."""
-        unsent = UnsentAnswers(this_node.config, this_node.buffers)
+        unsent = UnsentAnswers(this_node.config, this_node.buffers, this_node.replies)
         self.gate = Gate(this_node.config, this_node.permissions, catch_up, unsent, _log_defect)
         """Counts of calls, by method."""
         self.gate.cluster_id = lambda: members.cluster_id
@@ -253,7 +254,7 @@ class ApiServer:
             asyncio.get_running_loop(),
         )
         server.take_fast_path, server.end_batches = self._fast_path.take, self._fast_path.batches.end_all
-        server.front.hold = self._this_node.buffers.hold
+        server.front.hold = self._this_node.replies.hold
         server.front.may_read, server.front.on_resumed = self.gate.requests.may_read, self.gate.requests.expect
         server.front.on_ended = self._backpressure.forget
         self._limit(server)
@@ -273,7 +274,6 @@ class ApiServer:
         front.overloaded = ending_of(Overloaded("too much is on its way already (maxclients, query-buffer-bytes-max)"))
         front.unsent_bytes_max = config.output_buffer_bytes_max
         front.unread = ending_of(Overloaded(UNREAD))
-        front.dropped = ending_of(ReplyDropped())
 
     async def _start_servers(
         self,

@@ -2,7 +2,7 @@
 
 Guarantees: a batch's future completes once, with one reply per command in order, or is cancelled when the session ends.
 There is one future per batch and none per command. Replies count towards the node's client memory limit
-(node/client_buffers) until the next batch runs or, in a pipeline, until they are released.
+(node/reply_memory) until the next batch runs or, in a pipeline, until they are released.
 Leaves to the caller: limiting the number of outstanding batches.
 States: open → closed. Replies delivered after closing are dropped, so the client does not learn the outcome.
 """
@@ -17,15 +17,14 @@ from typing import Any, Final, cast
 
 from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.status import Timers, UniqueIds
-from kvservice.errors import DeadlinePassed, NoPermission, OutcomeUnknownError, RedanError
+from kvservice.errors import DeadlinePassed, NoPermission, OutcomeUnknownError, RedanError, ReplyTooLarge
 from kvservice.grpc.commands import known
-from kvservice.grpc.convert import ReplyDropped, with_room_for_writes
 from kvservice.grpc.indexed_session import IndexedSession
 from kvservice.grpc.request_ids import Retry, once, owner_prefix
 from kvservice.grpc.unsent import SHORT_BYTES_MAX
 from kvservice.node.this_node import ThisNode
-from kvservice.protocol.ordering import has_failure
-from kvservice.protocol.reply import Reply
+from kvservice.protocol.ordering import as_final, has_failure
+from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import memory_of, size_of
 from kvservice.protocol.session import Kind, Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -72,7 +71,7 @@ def retry_of(age_ms: int, due_s: float, timers: Timers) -> Retry:
 class Submitted:
     """A batch of commands that has been submitted."""
 
-    __slots__ = ("commands", "index", "replies")
+    __slots__ = ("commands", "has_written", "index", "replies")
 
     def __init__(self, commands: list[Args], index: int, replies: Future[list[Reply]]) -> None:
         self.commands = commands
@@ -80,6 +79,8 @@ class Submitted:
         self.index = index
         """The applied index when it was submitted. Once it is answered, the index for its response's header."""
         self.replies = replies
+        self.has_written = False
+        """Whether its replies are long, and it has a write. No limit on a response applies then."""
 
 
 class ApiSession(IndexedSession[Submitted]):
@@ -95,6 +96,8 @@ class ApiSession(IndexedSession[Submitted]):
     """What the client gets in that case, if not SessionEnded."""
     on_complete: Callable[[], None] | None = None
     """Called when a batch has its replies, perhaps while an entry is applied. It must not raise."""
+    count_taken_bytes: Callable[[], int] = int
+    """Returns the response bytes that the client has taken, if the server can tell."""
 
     def __init__(
         self,
@@ -239,17 +242,17 @@ class ApiSession(IndexedSession[Submitted]):
 
     def deliver(self, replies: list[Reply]) -> None:
         """Stop an ordered session at a temporary error."""
-        if self.is_ordered and has_failure(replies):
-            self.stop()
+        if self.is_ordered and ErrorReply in map(type, replies):
+            replies = [*map(as_final, replies)]
+            if has_failure(replies):
+                self.stop()
         super().deliver(replies)
 
     def complete(self, submission: Submitted, replies: list[Reply]) -> None:
         """Complete a batch's future unless it was cancelled, and account for large replies."""
         self.answered_index = submission.index = self.index_of_completed(submission.commands, submission.index)
         is_long = self.coming_bytes or size_of(replies) > SHORT_BYTES_MAX
-        if is_long and self.sends_pipelines:
-            node = self._this_node
-            replies = with_room_for_writes(node.table, submission.commands, replies, node.config.grpc_max_message_bytes)
+        submission.has_written = bool(is_long) and any(map(self._this_node.table.may_write, submission.commands))
         if not self.is_stopped:
             submission.commands = []
         if not submission.replies.done():
@@ -282,13 +285,18 @@ class ApiSession(IndexedSession[Submitted]):
         self.coming_bytes += size_bytes
         self._count_buffers()
 
+    @property
+    def taken_bytes(self) -> int | None:
+        """What the client has taken of its responses; None unless some wait for it to read."""
+        return self.count_taken_bytes() if self.sends_pipelines and self.kept_bytes else None
+
     def evict(self) -> None:
         """Close the session because the node's client memory limit is exceeded."""
         self.is_evicted = True
         self.close()
 
     def _count_buffers(self) -> None:
-        self._this_node.buffers.hold(self, 0 if self.is_closed else self.kept_bytes + self.coming_bytes)
+        self._this_node.replies.hold(self, 0 if self.is_closed else self.kept_bytes + self.coming_bytes)
 
     def revoke(self, error: RedanError, /) -> None:
         """End the call because its user has lost access, unless the call is the change that has caused that."""
@@ -308,7 +316,7 @@ class ApiSession(IndexedSession[Submitted]):
 
     def error_after_kill(self) -> RedanError:
         """Return what the client gets because the session was closed from outside."""
-        return ReplyDropped() if self.is_evicted else self.error_when_closed or SessionEnded()
+        return ReplyTooLarge() if self.is_evicted else self.error_when_closed or SessionEnded()
 
     def _kill(self) -> None:
         self.is_killed = self.is_closed = True

@@ -55,7 +55,6 @@ class SetCalls:
         """SMEMBERS."""
         key = check_key(request.key, "key", self._config)
         members = list_of((yield caller.read(request, [b"SMEMBERS", key])))
-        self._backend.check_size(members)
         return {"members": members}
 
     def scan(self, request: kv_pb2.SetScanRequest, caller: Caller) -> Steps[Fields]:
@@ -68,7 +67,6 @@ class SetCalls:
         check_not_empty(request, "key")
         args = [b"SPOP", check_key(request.key, "key", self._config), b"%d" % (request.count or 1)]
         members = list_of((yield caller.once(request, args)))
-        self._backend.check_size(members)
         return {"members": members}
 
     def combine(self, request: kv_pb2.SetCombineRequest, caller: Caller) -> Steps[Fields]:
@@ -82,5 +80,4 @@ class SetCalls:
             return {"count": count}
         read = caller.wrapped(request, [command, *keys])
         members = list_of((yield caller.read(request, read)))
-        self._backend.check_size(members)
         return {"count": len(members), "members": members}

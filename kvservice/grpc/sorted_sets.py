@@ -117,7 +117,6 @@ class SortedSetCalls:
             args.append(b"REV")
         if by == "text":
             members = list_of((yield caller.read(request, args)))
-            self._backend.check_size(members)
             return {"entries": members}
         entries = self._scored(list_of((yield caller.read(request, [*args, b"WITHSCORES"]))))
         return {"entries": entries}
@@ -141,7 +140,6 @@ class SortedSetCalls:
 
     def _scored(self, reply: list[Any]) -> Iterable[tuple[bytes, float]]:
         """Return the members and scores of a reply, which has them either as a flat list or as pairs."""
-        self._backend.check_size(reply)
         if reply and isinstance(reply[0], list):
             return [(member, score) for member, score in reply]
         return zip(reply[::2], reply[1::2], strict=True)

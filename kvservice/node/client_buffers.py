@@ -1,11 +1,10 @@
 """The share of the memory budget (node/memory_budget) for the buffers of all clients, on RESP, gRPC and HTTP.
 
 It counts what only the client can free: partly received commands, open transactions, commands behind a blocked one or
-behind unread replies, and replies and messages that have not been sent yet.
+behind unread replies, and messages that have not been sent yet. Replies have their own meter (node/reply_memory).
 
 Guarantees: when ``hold`` returns, the total is within the budget. The client that is evicted is the one, among those
-with large buffers, whose buffers have not shrunk for the longest time. So a client that reads its replies is not
-evicted because others do not.
+with large buffers, whose buffers have not shrunk for the longest time.
 Leaves to the caller: the limit of a single client, and calling ``hold`` with 0 bytes when a client is done.
 """
 
@@ -53,12 +52,8 @@ class ClientBuffers:
             self.make_room()
 
     @property
-    def is_nearly_full(self) -> bool:
-        """Whether a client that can wait should take no more, because that might soon get one evicted."""
-        return self.held_bytes > self._bytes_max * 15 // 16
-
-    @property
-    def _bytes_max(self) -> int:
+    def bytes_max(self) -> int:
+        """The share."""
         budget = self._budget
         if budget.free_bytes < budget.evicting_free_bytes:
             return min(budget.all_clients_bytes_max, budget.buffer_bytes_max)
@@ -86,7 +81,7 @@ class ClientBuffers:
         """Evict clients until the rest fit. Also call it regularly, because the room shrinks as the process grows."""
         if self.held_bytes > self._budget.buffer_bytes_max:
             self._budget.measure()
-        bytes_max = self._bytes_max
+        bytes_max = self.bytes_max
         while self.held_bytes > bytes_max and self._held:
             holder = self._next_to_evict()
             size_bytes = self._held.pop(holder)
@@ -101,6 +96,6 @@ class ClientBuffers:
         largest = max(held, key=held.__getitem__)
         if held[largest] > self._budget.client_bytes_max:
             return largest
-        # Not simply the largest: that may be a client which has just sent a request and is about to read the reply.
+        # Not simply the largest: that may be a client which is in the middle of sending a long request.
         much_bytes = (self.held_bytes - self._pinned_bytes) // (2 * len(held))
         return next(holder for holder, size_bytes in held.items() if size_bytes >= much_bytes)

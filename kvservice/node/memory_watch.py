@@ -18,6 +18,7 @@ from weakref import ref
 
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.memory_budget import MemoryBudget
+from kvservice.node.reply_memory import ReplyMemory
 from kvservice.observability import allocator
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.snapshot import SnapshotWalk
@@ -36,10 +37,16 @@ class MemoryWatch:
     """Watches the memory of one process."""
 
     def __init__(
-        self, budget: MemoryBudget, buffers: ClientBuffers, machine: Machine, now: Callable[[], float]
+        self,
+        budget: MemoryBudget,
+        buffers: ClientBuffers,
+        replies: ReplyMemory,
+        machine: Machine,
+        now: Callable[[], float],
     ) -> None:
         self._budget = budget
         self._buffers = buffers
+        self._replies = replies
         self._machine = machine
         self._now = now
         self._walk: Callable[[], SnapshotWalk | None] = lambda: None
@@ -65,6 +72,7 @@ class MemoryWatch:
             self._gave_back = started_s, self._now() - started_s
         # The share of the client buffers shrinks as the process grows, also if no client's buffer does.
         self._buffers.make_room()
+        self._replies.tick()
 
     def delays_entry(self) -> bool:
         """Return whether the next entry has to wait for the running snapshot. Ask again until it does not."""

@@ -34,6 +34,7 @@ from kvservice.node.components import (
 from kvservice.node.disk_state import DiskState
 from kvservice.node.footprint import Footprint
 from kvservice.node.memory_budget import MemoryBudget
+from kvservice.node.reply_memory import ReplyMemory
 from kvservice.node.setting_overrides import APPLIED_BY_EACH_NODE, PERCENTILES, SettingOverrides
 from kvservice.node.shard_map import Report, ShardMap
 from kvservice.node.starting import StartingGroup, StartingNode, StartingSnapshots
@@ -82,7 +83,8 @@ class ThisNode:
         """The connected clients by id."""
         self.budget = MemoryBudget(config)
         self.buffers = ClientBuffers(self.budget)
-        """The memory of all clients' partly received commands and unsent replies."""
+        """The memory of all clients' partly received commands and unsent messages."""
+        self.replies = ReplyMemory(self.budget, self.buffers)
         self.calls: dict[int, Session] = {}
         """The open gRPC, HTTP, relayed and shared calls by id. CLIENT LIST shows only those among ``sessions``."""
         users = machine.context.tables.of(UserTable)

@@ -115,7 +115,9 @@ class Housekeeping:
         """Return the seconds until the next tick: TICK_SECONDS unless the node is idle."""
         machine = self._machine
         work = self._stats.commands_processed, machine.index, self._stats.expired_keys
-        if work != self._work_seen or self._stats.over_limit_now_ms or self._stats.is_cron_paused:
+        # Ticks count for how long a client has not read its replies.
+        needs_ticks = self._stats.over_limit_now_ms or self._stats.is_cron_paused or self._this_node.replies.held_bytes
+        if work != self._work_seen or needs_ticks:
             self._work_seen = work
             self._idle_ticks = 0
         self._idle_ticks += 1

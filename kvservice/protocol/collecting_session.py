@@ -60,14 +60,10 @@ class CollectingSession[Submission](Session):
             self._count_collected(self.collected[-len(replies) :])
 
     def _count_collected(self, newest: list[Reply]) -> None:
-        """Account for the replies of an incomplete submission. Without room, long ones are replaced by errors."""
+        """Account for the replies of an incomplete submission."""
         if size_of(newest) < SHARED_BYTES_MIN:
             return
         # A long reply was already counted while it was being built, and must not be counted twice.
         self.coming_bytes = self._collected_bytes
-        try:
-            self.count_coming(memory_of(newest))
-        except RedanError as error:
-            refusal = ErrorReply(error)
-            self.collected[-len(newest) :] = [each if size_of(each) < SHARED_BYTES_MIN else refusal for each in newest]
+        self.count_coming(memory_of(newest))
         self._collected_bytes = self.coming_bytes

@@ -43,7 +43,7 @@ class RepliesInside(NamedTuple):
     long_reads: dict[int, CommandSpec]
     """The commands whose reply is a ``LongReply``, by position."""
     bytes_left: int
-    """What the other replies have left of the client's budget (state_machine/reply_budget)."""
+    """What the other replies have left of the limit for reads (state_machine/reply_budget)."""
 
 
 class InResp(NamedTuple):

@@ -20,18 +20,26 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kvservice.errors import NotAppliedError, OutcomeUnknownError, RedanError
+from kvservice.errors import NoRoomForRetries, NotAppliedError, OutcomeUnknownError, OutOfMemory, RedanError
 from kvservice.protocol.reply import ErrorReply, Reply
 
 FINAL_REASONS: Final = frozenset(
-    ("OUT_OF_MEMORY", "OUT_OF_ORDER", "REPLY_NOT_KEPT", "REPLY_TOO_LARGE", "WRITE_REPLY_DROPPED")
+    ("NO_ROOM_FOR_RETRIES", "OUT_OF_MEMORY", "OUT_OF_ORDER", "REPLY_NOT_KEPT", "REPLY_TOO_LARGE", "WRITE_REPLY_DROPPED")
 )
-"""A retry fails in the same way, or the command has run in its place. A reason survives forwarding, unlike a class."""
+"""A retry fails in the same way, or the log has decided the command in its place. A reason survives forwarding, unlike
+a class. Only a leader of 0.7.0 gives the last one."""
 
 
 def stops_session(error: RedanError) -> bool:
     """Return whether an error is temporary, or leaves it open for ever whether the command has run."""
     return isinstance(error, (NotAppliedError, OutcomeUnknownError)) and error.reason not in FINAL_REASONS
+
+
+def as_final(reply: Reply) -> Reply:
+    """Return a reply for an ordered client, which must not retry a write that the log has refused in its place."""
+    if type(reply) is ErrorReply and reply.cause.reason == NoRoomForRetries.reason:
+        return ErrorReply(OutOfMemory(reply.cause.text))
+    return reply
 
 
 def has_failed(reply: Reply) -> bool:

@@ -25,8 +25,7 @@ from kvservice.commands.internal.transactions import EXEC, FIRST_WATCHES, WATCHE
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.connections import Connections
-from kvservice.dispatch.forwarding.forwarded import REPLY_BYTES_MAX, within
-from kvservice.dispatch.forwarding.replies_for_peers import ReplyTooLong, encode_for_peer
+from kvservice.dispatch.forwarding.replies_for_peers import affordable, encode_for_peer
 from kvservice.dispatch.internal_client import OnReplies
 from kvservice.dispatch.limits.pipeline_parts import PipelineParts
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
@@ -41,6 +40,7 @@ from kvservice.errors import (
     Unblocked,
 )
 from kvservice.keyspace.slots import NO_SLOT
+from kvservice.node.reply_memory import MEASURED_EVERY_BYTES
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.auditing import AuditEvent, encode_events
 from kvservice.protocol.authors import decode_author
@@ -57,11 +57,8 @@ from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.shards import ShardTable
 from kvservice.state_machine.tables.users import UserTable
 
-TOO_LONG: Final = ErrorReply(
-    ReplyTooLong(
-        "the command was executed, but its reply is too long to be relayed; ask for less, or use the cluster port"
-    )
-)
+ENCODED_COPIES: Final = 2
+"""The encoding of replies is copied into a message, and that into its pieces."""
 
 
 def watch_of(args: Args) -> bytes:
@@ -73,6 +70,7 @@ class RelayedSession(CollectingSession[OnReplies]):
     """The session of one request."""
 
     kind = Kind.PROXY
+    taken_bytes = None
 
     def __init__(
         self,
@@ -150,7 +148,7 @@ class RelayedSession(CollectingSession[OnReplies]):
         """Account for part of a long reply. The client memory limit may close the session."""
         if not self.is_closed:
             self.coming_bytes += size_bytes
-            self._this_node.buffers.hold(self, self.coming_bytes)
+            self._this_node.replies.hold(self, self.coming_bytes)
 
     def evict(self) -> None:
         """Close the session because the node's client memory limit is exceeded."""
@@ -160,7 +158,7 @@ class RelayedSession(CollectingSession[OnReplies]):
         self._this_node.calls.pop(self.id, None)
         if self.coming_bytes:
             self.coming_bytes = 0
-            self._this_node.buffers.hold(self, 0)
+            self._this_node.replies.hold(self, 0)
 
 
 class _Caller:
@@ -291,10 +289,9 @@ class Relayed:
     def _answer_or_offer(self, link: Link, request: Request, taken: dict[int, bytes], replies: list[Reply]) -> None:
         # A blocking command is alone in its request.
         if len(replies) > 1 or not self._undelivered.has_popped(request.commands[0], replies[0]):
-            # The replies share their values with the keyspace, whereas their encoding is a copy of each.
-            room_bytes = min(self._this_node.budget.client_bytes_max, REPLY_BYTES_MAX) - link.queued_bytes
-            if size_of(replies) > room_bytes:
-                replies = within(replies, room_bytes, room_bytes, TOO_LONG)
+            if size_of(replies) > MEASURED_EVERY_BYTES:
+                has_written = any(map(self._machine.table.may_write, request.commands))
+                replies = affordable(replies, self._this_node.replies, ENCODED_COPIES, has_written=has_written)
             self._answer(link, request, taken, replies)
             return
         caller = self._callers[link]

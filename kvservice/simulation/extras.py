@@ -14,6 +14,7 @@ from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import Conditions
 from kvservice.simulation.consumers import check_stream, consumer_clients
 from kvservice.simulation.document_clients import check_documents, document_clients
+from kvservice.simulation.drainers import draining_clients
 from kvservice.simulation.field_clients import check_fields, field_clients
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.lockers import check_locks, locking_clients
@@ -49,6 +50,7 @@ def extra_clients(
         *range_clients(conditions.rangers, *of_run),
         *swapping_clients(conditions.swappers, *of_run),
         *retrying_clients(conditions.retriers, *of_run),
+        *draining_clients(conditions.drainers, *of_run),
         *caching_clients(conditions.cachers, *of_run),
         *stream_job_clients(conditions.stream_workers, *of_run),
         *mixing_clients(conditions.mixers, conditions.evicts, *of_run),

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import hiredis
 
-from kvservice.simulation import consumers, queues, retriers, stream_jobs, swappers
+from kvservice.simulation import consumers, drainers, queues, retriers, stream_jobs, swappers
 from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import Conditions
@@ -104,6 +104,8 @@ def shard_workloads(conditions: Conditions, timeline: Timeline, of_run: OfRun) -
         yield ShardWorkload(swappers.swapping_clients(count, *of_run), (swappers.LOCK, swappers.COUNT, b"{s}"))
     if count := conditions.retriers:
         yield ShardWorkload(retriers.retrying_clients(count, *of_run), (retriers.TAG,))
+    if count := conditions.drainers:
+        yield ShardWorkload(drainers.draining_clients(count, *of_run), (drainers.TAG,))
     if count := conditions.publishers:
         yield ShardWorkload(_messaging_clients(count, of_run), tuple(b"m%d" % at for at in range(count)))
 

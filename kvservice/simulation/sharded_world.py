@@ -229,7 +229,7 @@ class ShardedWorld(Shard):
         db = self.random.randrange(DATABASES)
         kinds: list[tuple[type[Client], int]] = [(kind, db) for kind in (Client, Client, Transactor, DeclaringScripter)]
         # A Repeater needs a table that forgets no request id.
-        kinds += [] if conditions.retriers else [(Repeater, each) for each in range(DATABASES)]
+        kinds += [] if conditions.retriers or conditions.drainers else [(Repeater, each) for each in range(DATABASES)]
         for at, (kind, db) in enumerate(kinds):
             client = kind(f"c{at + 1}", self.clock, Random(self.random.random()), self.ledger, self._servers, pause_us)
             client.db = db

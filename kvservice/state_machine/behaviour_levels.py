@@ -123,5 +123,3 @@ PUTTING_BACK_FOLLOWS_DELETIONS: Final = 9
 """A popped element is put back although its key has been deleted, flushed or has expired since."""
 REPLIES_ARE_HELD_FOR_RETRIES: Final = 9
 """The table of request ids keeps no reply above 1 MiB, and newer replies can displace one at any time."""
-DELIVERIES_COUNT_MEMORY: Final = 9
-"""The limit on the stream entries in the reply to a write counts only their stored bytes."""

@@ -27,6 +27,20 @@ class DraftRequestIds(RequestIdTable):
         """Return the first reply from either of them."""
         return super().first_reply(logged_id, arguments) or self._base.first_reply(logged_id, arguments)
 
+    @property
+    def holds_replies(self) -> bool:
+        """Whether the state does."""
+        return self._base.holds_replies
+
+    @property
+    def held_bytes_max(self) -> int:
+        """That of the state."""
+        return self._base.held_bytes_max
+
+    def check_room(self, stamp_ms: int) -> None:
+        """Ask the state. What a draft adds is bounded by its own size."""
+        self._base.check_room(stamp_ms)
+
     def _make_room(self) -> None:
         """Forget nothing, because a retry may be in the same draft. The draft's own size is bounded."""
 

@@ -15,7 +15,7 @@ from itertools import repeat
 from typing import Any, Final
 
 from kvservice.documents.spelling import SpellingError
-from kvservice.errors import OutOfMemory, RedanError, RequestError
+from kvservice.errors import NoMemoryForReply, RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database, TimestampNeeded, TooFewDatabases
 from kvservice.keyspace.listeners import NO_CHANGES, KeyWatches, Savers, SlotSaver, Watchers
 from kvservice.keyspace.memory import MemoryMeter
@@ -42,6 +42,7 @@ from kvservice.state_machine.same_keys import have_same
 from kvservice.state_machine.slot_check import checked_slot
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.speculation import Speculations
+from kvservice.state_machine.tables.held_replies import HeldReplies
 from kvservice.state_machine.tables.imports import ImportTable
 from kvservice.state_machine.tables.notifications import Notifications
 from kvservice.state_machine.tables.registry import StateTables
@@ -82,6 +83,7 @@ class Machine:
         self.leader_watches = self.context.leader_watches
         self.leader_watches.on_use = self._join_savers
         self._versions = self.tables.of(VersionTable)
+        self._held_replies = self.tables.of(HeldReplies)
         self.notifications = Notifications(self.context)
         self._watches.on_use = self._versions.on_use = self.notifications.table.on_use = self._join_savers
         self.digests = StateDigests(self.databases, self.request_ids, self.tables, table.find_any)
@@ -160,6 +162,8 @@ class Machine:
         self.ready_keys.begin_entry(clock.stamp_ms)
         if clock.stamp_ms >= self._versions.due_ms:
             self._versions.forget_old(clock.stamp_ms)
+        if clock.stamp_ms >= self._held_replies.due_ms:
+            self._held_replies.release(clock.stamp_ms)
         self.index = index
         self.term = term
         self._payload = payload
@@ -361,18 +365,17 @@ class Machine:
         speculations = self.speculations if mode is TOP_LEVEL or mode is NESTED else None
         shards, imports = self.shards, self.imports
         for spec, args in zip(each_spec, commands, strict=False):
-            # Once the reply budget is used up, reads are refused. Writes are in the log and must run.
-            if budget.left < 0 and is_top_level and spec.needs_leader:
-                if not spec.is_write:
-                    replies.append(NOT_RUN)
-                    continue
-                if budget.left > NO_CLIENT and spec.inside is None:
-                    replies.append(self._write_beyond_budget(context, spec, args, mode))
-                    continue
+            is_read = is_top_level and not spec.is_write
+            # Without room for replies, reads are refused. Writes are in the log and must run.
+            if is_read and budget.left < 0 and spec.needs_leader and not budget.extend():
+                replies.append(NOT_RUN)
+                continue
             # A caller with a meter pauses before it starts the clock.
             if meter is None and is_top_level and not spec.is_quick and context.applying:
                 pause()
             function: Any = spec.start if mode is SLICED else spec.begin if mode is WALK else spec.run
+            if is_read:
+                budget.may_refuse = not budget.is_replicated
             try:
                 # Any command may have changed the table. A wrapper is checked as a whole before it runs anything.
                 if shards.owned is not None and mode not in UNCHECKED:
@@ -390,6 +393,9 @@ class Machine:
                 if is_top_level and isinstance(error, TimestampNeeded):
                     break
                 reply = self.error_reply(spec, error, mode, meter)
+            finally:
+                if is_read:
+                    budget.may_refuse = False
             # The commands inside EXEC or TXN have passed through here already, so the outer reply is skipped.
             if is_top_level and spec.inside is None:
                 if type(reply) in SHORT_TYPES:
@@ -431,7 +437,7 @@ class Machine:
             # A read has changed nothing.
             if spec.is_write or mode is DRAFT:
                 raise error
-            cause = OutOfMemory("there is not enough memory for the reply")
+            cause = NoMemoryForReply()
         else:
             self.on_defect(spec, error)
             cause = InternalError.of(spec, error)
@@ -453,25 +459,15 @@ class Machine:
         return ErrorReply(cause)
 
     def _within_budget(self, spec: CommandSpec, args: Args, reply: Reply) -> Reply:
-        """Charge a reply that may be large to the budget; return it, or an error if there is no room to keep it."""
+        """Charge a reply that may be large to the budget; return it, or an error if it cannot be kept."""
         if spec.is_write:
             self.digests.answered((reply,))
-            if self.replies.left < 0:
+            if self.replies.left < 0 and not self.replies.extend() and self.replies.must_drop:
                 if self.replies.expects_long:
                     self.discard_long_reply(spec, reply)
                 return DROPPED
         self.replies.spend(self.context.db, args, reply)
         return reply
-
-    def _write_beyond_budget(self, context: Any, spec: CommandSpec, args: Args, mode: Mode) -> Reply:
-        """Run a write of a client whose budget is used up; return its reply, or an error if there is no room for it."""
-        budget = self.replies
-        before_bytes = self.memory.key_bytes
-        with budget.replaced(budget.bytes_max):
-            [reply] = self.call(context, spec, [args], mode)
-            reply_bytes = budget.bytes_max - budget.left
-        is_kept = budget.settle(spec, reply_bytes, sum(map(len, args)), before_bytes, self.memory.key_bytes)
-        return reply if is_kept else DROPPED
 
     def discard_long_reply(self, spec: CommandSpec, reply: Reply) -> None:
         """Free the reply of a long write with pauses, because no client will get it."""
@@ -514,7 +510,7 @@ class Machine:
         """Implement ``Context.start_all``."""
         long_reads: dict[int, CommandSpec] = {}
         replies = self._call_all(commands, long_reads)
-        return of_transaction(RepliesInside(replies, long_reads, self.replies.left)) if long_reads else replies
+        return of_transaction(RepliesInside(replies, long_reads, self.replies.allowed_bytes)) if long_reads else replies
 
     def _call_all(self, commands: list[Args], long_reads: dict[int, CommandSpec] | None = None) -> list[Reply]:
         """Implement ``Context.call_all``. Blocked clients are not served until the outer command has ended.

@@ -11,6 +11,7 @@ Layout: a sequence of frames, each an 8-byte length and a msgpack array. The seq
     script      a cached script that the target may lack
     unplaced    answers to request ids from before there were slots to record: only in a first parcel
     answers     answers to request ids of the slots
+    held        one reply of the slots that is held for a retry
     keys        a part of a slot, as in a snapshot (state_machine/snapshot)
 
 Guarantees: every node packs the same content, whichever expired keys it still has. Both directions pause. Packing
@@ -35,6 +36,7 @@ from kvservice.state_machine.behaviour_levels import RETRIES_HAVE_AGES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.snapshot import Part, SnapshotLoader
 from kvservice.state_machine.snapshot_values import CHUNK_BYTES, PLAIN, InPieces, Other, PieceReader, Plain, has_pieces
+from kvservice.state_machine.tables.held_replies import HeldReplies
 from kvservice.state_machine.tables.libraries import Libraries
 from kvservice.state_machine.tables.registry import Record
 from kvservice.state_machine.tables.request_ids import Answer
@@ -83,6 +85,7 @@ def pack(
 def remove(context: Context, slots: Sequence[int], live: LiveKeys) -> None:
     """Remove what ``pack`` has packed. That empties the lists of ``live``, so that they are freed in pieces too."""
     context.request_ids.remove_slots(slots)
+    context.tables.of(HeldReplies).remove_slots(frozenset(slots))
     for db, _slot, keys in paced(live):
         for _ in paced(range(0, len(keys), PIECE)):
             for key in keys[-PIECE:]:
@@ -107,6 +110,8 @@ def _frames(
         unplaced = [answer for answer in context.request_ids.answers() if answer.slot == NO_SLOT]
         yield from (("unplaced", some) for some in pieces(unplaced))
     yield from (("answers", some) for some in pieces(context.request_ids.answers_of(slots)))
+    for held in tables.of(HeldReplies).of_slots({*slots, *[NO_SLOT] * is_first}):
+        yield "held", held.request_id, held.arguments, held.reply, held.slot
     for db, slot, keys in live:
         yield from _frames_of_slot(db, slot, keys, tables.level)
 
@@ -187,6 +192,9 @@ def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> Non
             # the safe side.
             shift_ms = context.clock.stamp_ms - fields[0]
             forgotten_ms = fields[1] and fields[1] + shift_ms
+        elif kind == "held":
+            request_id, arguments, reply, slot = fields
+            tables.of(HeldReplies).add(request_id, arguments, reply, slot, context.clock.stamp_ms)
         elif kind == "retried":
             for request_id, slot in fields[0]:
                 retries.note_retried(request_id, slot)

@@ -1,18 +1,17 @@
-"""Limits the memory for the replies to the commands of one client that run together.
+"""Charges the replies to one client's commands, which run together, to the node's memory (node/reply_memory).
 
-A pipeline or a transaction of a few kilobytes can ask for gigabytes. Once its replies have used up the budget, its
-reads are refused without being run. Its writes still run, because the log has them, and their long replies are dropped.
+A pipeline or a transaction of a few kilobytes can ask for gigabytes. So the replies are counted, and the node is asked
+for room at every megabyte. Without room, further reads are refused without being run. The same holds beyond
+``bytes_max`` if the commands only read. The reply to a write is dropped only if the process would otherwise die.
 
-Data that only moves from the keys into replies needs no more memory, and would be lost with them. So what those writes
-remove is added to the budget again, and a write keeps a reply that is about as large as what it has removed.
-The replies of pops of very short elements are larger than that, and may take as much memory as the budget once more.
+A long read is also stopped at one of its pauses. The code that resumes it checks ``may_refuse`` and a ``ReadGrowth``.
 
 An entry whose replies nobody waits for, as on a follower or at a restart, is applied with the budget NO_CLIENT: its
 reads are not run, and none of its replies is kept.
 
-Guarantees: the keys and the digest do not depend on the budget. Apart from removed data, the replies exceed it by one
-reply at most.
-Leaves to the caller: calling ``renew`` before each caller's commands (dispatch/execution/runner).
+Guarantees: the keys and the digest do not depend on the budget, nor on the node's memory.
+Leaves to the caller: calling ``renew`` before each caller's commands (dispatch/execution/runner), and keeping a
+transaction out of the log if it writes and its replies may not fit (protocol/returned_data).
 """
 
 from __future__ import annotations
@@ -20,47 +19,102 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from sys import maxsize
+from typing import Final, Protocol
 
-from kvservice.errors import RepliesTooLarge, WriteReplyDropped
+from kvservice.errors import NoMemoryForReply, RepliesTooLarge, ReplyTooLarge
 from kvservice.keyspace.database import Database
 from kvservice.protocol.reply import ErrorReply, Reply, Status
 from kvservice.protocol.reply_size import SHARED_BYTES_MIN, memory_of, size_of
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import Args
 from kvservice.state_machine.large_replies import measure
 
 DEFAULT_BYTES: Final = 256 * 1024 * 1024
 """The default of ``output_buffer_bytes_max``."""
+FIRST_BYTES: Final = 256 * 1024
+"""Replies up to this size are made without asking, so that short reads work however little memory is left."""
+STEP_BYTES: Final = 1024 * 1024
 NO_CLIENT: Final = -(1 << 62)
 """Lower than any client's budget can fall."""
-SHORT_BYTES: Final = 256
-"""A write's reply of this size takes about as much memory as its command."""
-MEMORY_PER_REPLY_BYTE: Final = 4
-"""A reply of very short elements takes up to this many times its estimated size."""
 SHORT_TYPES: Final = frozenset({int, float, bool, type(None), Status, ErrorReply})
 """Replies of these types take about as much memory as their commands, and are not counted."""
 
 NOT_RUN: Final = ErrorReply(RepliesTooLarge())
-DROPPED: Final = ErrorReply(WriteReplyDropped())
+DROPPED: Final = ErrorReply(ReplyTooLarge())
+
+type Suspended = tuple[int, int, bool, bool, bool, bool]
+
+
+class Meter(Protocol):
+    """The node's memory for reads and replies; see node/reply_memory."""
+
+    @property
+    def share_bytes(self) -> int:
+        """How much the long replies that are being made may take together."""
+
+    @property
+    def has_unsent(self) -> bool:
+        """Whether memory will be freed soon."""
+
+    def resident_bytes(self) -> int:
+        """Return the resident memory of the process."""
+
+    def has_room(self, taken_bytes: int = 0, more_bytes: int = 0) -> bool:
+        """Return whether a read may go on."""
+
+    def would_die(self, taken_bytes: int = 0, more_bytes: int = 0) -> bool:
+        """Return whether even the reply to a write has to be dropped."""
+
+
+class _Unlimited:
+    """The meter of a machine that serves no clients, as in a tool."""
+
+    share_bytes = maxsize
+    has_unsent = False
+
+    def resident_bytes(self) -> int:
+        return 0
+
+    def has_room(self, taken_bytes: int = 0, more_bytes: int = 0) -> bool:
+        return True
+
+    def would_die(self, taken_bytes: int = 0, more_bytes: int = 0) -> bool:
+        return False
+
+
+class ReadGrowth:
+    """By how much the process has grown during one long read. That includes what the read needs besides its reply."""
+
+    def __init__(self, meter: Meter) -> None:
+        self._meter = meter
+        self._lowest_bytes = maxsize
+
+    def has_room(self) -> bool:
+        """Return whether the read may go on. The growth counts from the first call."""
+        resident_bytes = self._meter.resident_bytes()
+        self._lowest_bytes = min(self._lowest_bytes, resident_bytes)
+        return self._meter.has_room(resident_bytes - self._lowest_bytes)
 
 
 class ReplyBudget:
     """The budget of the commands that run now."""
 
     __slots__ = (
-        "_entry_bytes", "_entry_index", "_readers", "bytes_max", "expects_long", "grown_bytes", "kept_bytes",
-        "key_bytes", "left", "short_pop_bytes",
+        "_entry_bytes", "_entry_index", "_granted_bytes", "_readers", "bytes_max", "expects_long", "is_replicated",
+        "is_writing", "kept_bytes", "left", "may_refuse", "meter",
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self.bytes_max = self.left = DEFAULT_BYTES
-        """``left`` is negative once the budget is used up."""
-        self.grown_bytes = 0
-        """What writes have added to the keys beyond their arguments while the budget was used up, as SETRANGE can."""
-        self.short_pop_bytes = 0
-        """The memory of the replies of very short elements that were kept beyond the budget."""
-        self.key_bytes: int | None = None
-        """What the keys took after the last write that began with the budget used up."""
+        self.meter: Meter = _Unlimited()
+        self.bytes_max = DEFAULT_BYTES
+        self.left = self._granted_bytes = FIRST_BYTES
+        """``left`` is negative once the node has to be asked again."""
+        self.is_writing = False
+        """Whether any of the commands writes."""
+        self.is_replicated = False
+        """Whether the replies become part of the state. They then get what is ``left``, and the node is not asked."""
+        self.may_refuse = False
+        """Whether the running command is a read that may fail for lack of memory on this node."""
         self.expects_long = False
         """Whether a command has announced that it is long, so that the next reply is handled with pauses."""
         self.kept_bytes = 0
@@ -87,20 +141,65 @@ class ReplyBudget:
             del self._readers[id(source)]
             self.kept_bytes -= size_bytes
 
-    def renew(self) -> None:
-        """Reset the budget for the next client's commands."""
-        self.left = self.bytes_max
-        self.grown_bytes = self.short_pop_bytes = 0
-        self.key_bytes = None
+    def renew(self, is_writing: bool = False) -> None:
+        """Reset the budget for the next client's commands. Hot path."""
+        self.left = self._granted_bytes = FIRST_BYTES if self.bytes_max > FIRST_BYTES else self.bytes_max
+        self.is_writing = is_writing
+
+    @property
+    def taken_bytes(self) -> int:
+        """The size of the replies so far."""
+        return self._granted_bytes - self.left
+
+    @property
+    def allowed_bytes(self) -> int:
+        """How much further reads may take, if the node has the room; negative once they are refused."""
+        return maxsize if self.is_writing else self.bytes_max - self.taken_bytes
+
+    def extend(self) -> bool:
+        """Ask the node for room for further replies, once ``left`` is negative; return whether there is some."""
+        if self.left <= NO_CLIENT or self.is_replicated or (allowed_bytes := self.allowed_bytes) < 0:
+            return False
+        taken_bytes = self.taken_bytes
+        if not self.meter.has_room(taken_bytes):
+            return False
+        self.left = min(STEP_BYTES, allowed_bytes)
+        self._granted_bytes = taken_bytes + self.left
+        return True
+
+    @property
+    def must_drop(self) -> bool:
+        """Whether the reply to a write cannot be kept, although ``extend`` has failed."""
+        return self.left <= NO_CLIENT or self.is_replicated or self.meter.would_die(self.taken_bytes)
+
+    def has_room_for(self, size_bytes: int) -> bool:
+        """Return whether a read may take so much memory at once."""
+        return size_bytes < STEP_BYTES or self.meter.has_room(self.taken_bytes, size_bytes)
+
+    def check_room(self, size_bytes: int) -> None:
+        """Raise NoMemoryForReply if the running command is a read that may not take so much memory at once."""
+        if self.may_refuse and not self.has_room_for(size_bytes):
+            raise NoMemoryForReply
 
     @contextmanager
     def replaced(self, size_bytes: int) -> Iterator[None]:
-        """Give the commands that run within the block a budget of their own; a negative one is used up already."""
-        before, self.left = self.left, size_bytes
+        """Give the commands that run within the block a budget that is the same on every node."""
+        before = self.left, self.is_replicated
+        self.left, self.is_replicated = size_bytes, True
         try:
             yield
         finally:
-            self.left = before
+            self.left, self.is_replicated = before
+
+    def suspend(self) -> Suspended:
+        """Make way for the commands that run while an entry is paused; return what ``resume`` needs."""
+        state = self.left, self._granted_bytes, self.is_writing, self.is_replicated, self.may_refuse, self.expects_long
+        self.is_replicated = self.may_refuse = self.expects_long = False
+        return state
+
+    def resume(self, state: Suspended) -> None:
+        """Undo ``suspend``."""
+        self.left, self._granted_bytes, self.is_writing, self.is_replicated, self.may_refuse, self.expects_long = state
 
     def spend(self, db: Database, args: Args, reply: Reply) -> None:
         """Charge a reply to the budget, unless it is the same object as the stored string. Hot path."""
@@ -114,34 +213,3 @@ class ReplyBudget:
                 return
             size = memory_of(reply) if size > self.bytes_max >> 8 else size
         self.left -= size
-
-    def settle(
-        self, spec: CommandSpec, reply_bytes: int, argument_bytes: int, before_bytes: int, after_bytes: int
-    ) -> bool:
-        """Account for a write that began with the budget used up; return whether its reply may be kept.
-
-        ``before_bytes`` and ``after_bytes`` are what the keys took before and after it.
-        """
-        removed_bytes = argument_bytes + before_bytes - after_bytes
-        # Writes run uncounted while there is room again. Removing what they have added must not make more room.
-        added_bytes = 0 if self.key_bytes is None else before_bytes - self.key_bytes
-        self.key_bytes = after_bytes
-        self.left += removed_bytes - added_bytes
-        self.grown_bytes += max(added_bytes, 0) - min(removed_bytes, 0)
-        # A reply has more bytes around each element than a collection. Data that short commands have just made is no
-        # data that was there anyway.
-        is_removed_data = reply_bytes <= removed_bytes * 3 // 2 and self.grown_bytes <= self.bytes_max
-        is_kept = is_removed_data or reply_bytes <= SHORT_BYTES or self.left >= 0
-        if not is_kept and (after_bytes < before_bytes or _is_pop(spec)):
-            # Very short elements take far more memory in a reply than they have freed, so they count as new data.
-            short_pop_bytes = self.short_pop_bytes + reply_bytes * MEMORY_PER_REPLY_BYTE
-            if is_kept := self.grown_bytes + short_pop_bytes <= self.bytes_max:
-                self.short_pop_bytes = short_pop_bytes
-        if is_kept:
-            self.left -= reply_bytes
-        return is_kept
-
-
-def _is_pop(spec: CommandSpec) -> bool:
-    """Return whether a command is declared to return what it deletes. That need not free any memory."""
-    return any({"access", "delete"} <= set(flags.split()) for flags in (spec.counts_as or spec).key_access)

@@ -36,6 +36,7 @@ cdef struct Spec:
     bint is_quick  # it runs even after ``SpecTable.until_ns``
     bint needs_leader
     bint moves_data
+    bint returns_data
     bint is_checked  # admission has to look at the values that it names
     bint always_batched  # except where ``cut`` sees that it adds about its own size
     bint touches_keys
@@ -76,6 +77,7 @@ cdef struct Command:
     bint is_write
     bint is_checked  # it, or a command inside, needs a check with these arguments
     bint moves_data
+    bint returns_data  # of TRANSACTION: a command inside does, so that admission has to look at its keys
     const char* key  # the first one
     Py_ssize_t key_size
     const char* text  # of CALL and POP: where the first argument's header begins; of TRANSACTION: the first command

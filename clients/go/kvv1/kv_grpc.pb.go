@@ -19,9 +19,8 @@
 // that follows one of unknown outcome: the time since the first attempt was sent, by a monotonic clock. If the id may
 // have been forgotten, the retry does not run, and gets the outcome `unknown` with the reason REQUEST_ID_EXPIRED; do
 // not send it again. Reusing an id for a different command gives INVALID_ARGUMENT with the reason REQUEST_ID_REUSED. A
-// response larger than 1 MiB is not kept, and the oldest long ones are dropped when all take 32 MiB, so their retries
-// get the reason REPLY_NOT_KEPT. A write that was refused (RESOURCE_EXHAUSTED, UNAVAILABLE) was not applied, and its id
-// is not remembered.
+// long response is kept for at least 15 s, and a later retry may get the reason REPLY_NOT_KEPT. A write that was
+// refused (RESOURCE_EXHAUSTED, UNAVAILABLE) was not applied, and its id is not remembered.
 //
 // Cluster ids: an address can pass to another cluster, as that of a pod does. To be safe from that, send the cluster_id
 // of a response header as the metadata entry `redan-cluster-id` with later calls, of any service. A node of another

@@ -38,8 +38,11 @@ class Several(NamedTuple):
     """The wrapper's reply, which contains ``replies``."""
     writes: list[Args]
     """Further writes for the log."""
-    settle: Callable[[], tuple[Reply, list[Args]]] | None = None
-    """Called when all commands have run. Returns the wrapper's reply, and writes to log after those of the commands."""
+    settle: Callable[[bool, int], tuple[Reply, list[Args]]] | None = None
+    """Called when all commands have run, with whether they have written, and the longest argument that may be logged.
+
+    Returns the wrapper's reply, and writes to log after those of the commands. A RedanError undoes the commands.
+    """
 
 
 def commands_from(args: Args, start: int) -> list[Args]:

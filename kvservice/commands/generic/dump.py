@@ -38,7 +38,7 @@ from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.paged_string import PIECE_BYTES, PagedString
 from kvservice.keyspace.pausing import paced
-from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact, text_of
+from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact, cost_of, text_of
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.rdb import hash_templates
@@ -64,6 +64,8 @@ from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 WHOLE_STRING_BYTES_MAX: Final = 32 * 1024 * 1024
 """A longer string is dumped and restored in pieces. What RESTORE does depends on this, so it must not change."""
 FOOTER_BYTES: Final = 10
+COPIES_OF_PAYLOAD: Final = 2
+"""Its pieces are joined at the end."""
 BAD_CHECKSUM: Final = "DUMP payload version or checksum are wrong"
 BAD_FORMAT: Final = "Bad data format"
 LACKING_TYPES: Final = {MODULE: "Redan has no modules", ARRAY: "Redan has no arrays"}
@@ -216,6 +218,9 @@ def begin_dump(ctx: Context, args: Args) -> LongRead | None:
     value = ctx.db.get(args[1])
     if value is None or not (is_long(value) or _is_in_pieces(value)):
         return None
+    if not ctx.replies.has_room_for(COPIES_OF_PAYLOAD * cost_of(value)):
+        # The command then refuses.
+        return None
     ctx.hits += 1
     limits = ctx.thresholds
     return LongRead(with_copy(value, lambda copy: dumping(copy, limits)), args[1:])
@@ -232,6 +237,7 @@ def dump(ctx: Context, args: Args) -> Reply:
     if value is None:
         ctx.missed(args[1])
         return None
+    ctx.replies.check_room(COPIES_OF_PAYLOAD * cost_of(value))
     if type(value) in COLLECTIONS:
         ctx.expect(len(value))  # type: ignore[arg-type]
     elif type(value) is PagedString or _is_in_pieces(value):

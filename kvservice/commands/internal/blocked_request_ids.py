@@ -16,6 +16,7 @@ from functools import partial
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import wrapping
 from kvservice.commands.internal.request_ids import COMMAND_AT
+from kvservice.commands.internal.run_once import hold_if_it_has_data
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, Blocking, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
@@ -52,11 +53,16 @@ def _run(spec: CommandSpec, context: Context, args: Args) -> Reply:
     arguments = digest_of(context.db.index, command)
     if (first := context.request_ids.first_reply(request_id, arguments)) is not None:
         return first[0]
+    request_ids = context.request_ids
+    if request_ids.holds_replies:
+        request_ids.check_room(context.clock.stamp_ms)
     reply = context.call(command)
     if not is_null(reply):
-        context.request_ids.remember(
-            request_id, arguments, reply, context.tables.of(ShardTable).slot_for(spec.keys_of(command))
-        )
+        slot = context.tables.of(ShardTable).slot_for(spec.keys_of(command))
+        if request_ids.holds_replies:
+            hold_if_it_has_data(context, request_id, arguments, reply, slot)
+        else:
+            request_ids.remember(request_id, arguments, reply, slot)
     return reply
 
 

@@ -207,7 +207,7 @@ def _take_apart(ctx: Context, args: Args) -> Several:
     _check_importer(ctx, args[1])
     commands = _commands_in(args)
     replies: list[Reply] = []
-    return Several(commands, replies, None, [[OPEN]], lambda: (replies, [_closing(args, commands, replies)]))
+    return Several(commands, replies, None, [[OPEN]], lambda *_: (replies, [_closing(args, commands, replies)]))
 
 
 @command.derived

@@ -3,13 +3,15 @@
 In the log: REDAN.ONCE <id> <command> …, one RESP array. The name is REDAN.ONCE.GROWING if the command may need memory,
 so that it is refused in advance at maxmemory. REDAN.ONCE.SCRIPTED, for a command that runs Lua, never enters the log:
 the script's writes do, followed by REDAN.ONCE.ANSWER <id> <digest of the command> <reply>, and with shards <slot>. A
-Txn with a read such as DBSIZE runs in that way too, because each node would otherwise remember another reply. The gRPC
-and HTTP APIs build these commands from calls with a request id. The <id> of a retry begins with its age
+Txn with a read such as DBSIZE runs in that way too, because each node would otherwise remember another reply.
+REDAN.ONCE.HOLD takes the place of REDAN.ONCE.ANSWER if the command has written and returns data. The gRPC and HTTP APIs
+build these commands from calls with a request id. The <id> of a retry begins with its age
 (state_machine/tables/retries).
 
 Guarantees: on the proposing node and in replay alike, the command runs if its id is new, and its reply is remembered,
 even an error, except the refusal during a move of slots. Otherwise the first reply is returned and nothing changes.
-A retry whose first attempt may have been forgotten does not run.
+A retry whose first attempt may have been forgotten does not run. Neither does a write whose reply could not be held
+(state_machine/tables/held_replies).
 Leaves to the caller: checking that the command is a data write with a valid arity (grpc/request_ids).
 """
 
@@ -20,11 +22,14 @@ from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants, changes_from
-from kvservice.commands.internal.run_once import digest_for, logged_spec, run_once, slot_of_retry
-from kvservice.errors import NotAppliedError, NotWithShards, ScriptStopped
+from kvservice.commands.internal.run_once import digest_for, has_data, logged_spec, run_once, slot_of_retry
+from kvservice.errors import NotAppliedError, NotWithShards, RequestError, ScriptStopped
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
+from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, no_keys
+from kvservice.state_machine.behaviour_levels import REPLIES_ARE_HELD_FOR_RETRIES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.request_ids import (
     encode_kept_reply,
@@ -34,6 +39,9 @@ _NAMES: Final = Variants(b"REDAN.ONCE")
 ONCE: Final = _NAMES.writing
 GROWING: Final = _NAMES.growing
 ANSWER: Final = b"REDAN.ONCE.ANSWER"
+HOLD: Final = b"REDAN.ONCE.HOLD"
+FRAMING_BYTES: Final = 1024
+"""So that the reply may be the longest value."""
 COMMAND_AT: Final = 2
 """Position of the command's name."""
 
@@ -53,6 +61,24 @@ def remember(context: Context, args: Args) -> Reply:
     """Remember the reply of a command that has run Lua."""
     context.request_ids.remember_encoded(bytes(args[1]), bytes(args[2]), bytes(args[3]), *map(int, args[4:]))
     return OK
+
+
+@command.internal(HOLD, 5, "write", changes_only_tables=True, changes=no_keys, level=REPLIES_ARE_HELD_FOR_RETRIES)
+def hold(context: Context, args: Args) -> Reply:
+    """Remember and hold the reply of a command that has written on a draft."""
+    context.request_ids.hold(bytes(args[1]), bytes(args[2]), bytes(args[3]), int(args[4]))
+    return OK
+
+
+def _encoded_to_hold(context: Context, reply: Reply, bytes_max: int) -> bytes:
+    """Return a reply as REDAN.ONCE.HOLD has it. Raise RedanError if it cannot be held."""
+    context.request_ids.check_room(context.clock.stamp_ms)
+    bytes_max = min(bytes_max, context.request_ids.held_bytes_max)
+    if size_of(reply) > bytes_max + FRAMING_BYTES:
+        raise RequestError(
+            f"a reply of more than {bytes_max} bytes (value-bytes-max) cannot be held for a retry; nothing was done"
+        )
+    return encode_replies([reply])
 
 
 def _without_effect(spec: CommandSpec) -> tuple[type[Exception], ...]:
@@ -77,11 +103,13 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         replies: list[Reply] = []
         slot = slot_of_retry(context, spec, command)
 
-        def settle() -> tuple[Reply, list[Args]]:
+        def settle(has_written: bool, bytes_max: int) -> tuple[Reply, list[Args]]:
             [reply] = replies
             if isinstance(reply, ErrorReply) and isinstance(reply.cause, _without_effect(spec)):
                 # The script had no effect, so a retry may run it.
                 return reply, []
+            if has_written and has_data(reply) and context.request_ids.holds_replies:
+                return reply, [[HOLD, request_id, arguments, _encoded_to_hold(context, reply, bytes_max), b"%d" % slot]]
             answer = [ANSWER, request_id, arguments, encode_kept_reply(reply)]
             return reply, [answer if slot == NO_SLOT else [*answer, b"%d" % slot]]
 

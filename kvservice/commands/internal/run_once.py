@@ -3,16 +3,25 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from kvservice.commands.internal.leases import GRANT
 from kvservice.errors import NotWithShards, RequestError
+from kvservice.keyspace.paged_string import PagedString
 from kvservice.keyspace.slots import NO_SLOT
-from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply import ByProtocol, ErrorReply, Reply, Verbatim
+from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.reply_size import size_of
+from kvservice.protocol.returned_data import returns_data
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, leaf
 from kvservice.state_machine.behaviour_levels import RETRIED_READS_SKIP_DIGEST
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.reply_hash import Uncounted
 from kvservice.state_machine.tables.request_ids import HAS_READS, MEASURED_BYTES_MAX, digest_of
 from kvservice.state_machine.tables.shards import ShardTable
+
+BUILT_BYTES_MAX: Final = 2 * MEASURED_BYTES_MAX
+"""Only SORT and its like can have a longer reply, and they remove nothing."""
 
 
 def slot_of_retry(context: Context, spec: CommandSpec, command: Args) -> int:
@@ -53,13 +62,50 @@ def run_once(table: CommandTable, context: Context, request_id: bytes, command: 
     if (first := request_ids.first_reply(request_id, arguments)) is not None:
         is_digested = context.tables.level >= RETRIED_READS_SKIP_DIGEST
         return _for_digest(spec, first[0]) if is_digested else first[0]
+    is_held = request_ids.holds_replies and check_room_to_hold(table, context, spec, command)
     # The reply becomes part of the state, so every node must build it, even if no client waits for it.
     budget = context.replies
-    left, budget.left = budget.left, max(budget.bytes_max, MEASURED_BYTES_MAX)
+    left, budget.left = budget.left, max(budget.bytes_max, BUILT_BYTES_MAX)
+    was_replicated, budget.is_replicated = budget.is_replicated, True
     try:
         reply = context.call(command)
     finally:
-        budget.left = left
+        budget.left, budget.is_replicated = left, was_replicated
     if not (type(reply) is ErrorReply and isinstance(reply.cause, NotWithShards)):
-        request_ids.remember(request_id, arguments, reply, slot_of_retry(context, spec, command))
+        slot = slot_of_retry(context, spec, command)
+        if is_held:
+            hold_if_it_has_data(context, request_id, arguments, reply, slot)
+        else:
+            request_ids.remember(request_id, arguments, reply, slot)
     return _for_digest(spec, reply)
+
+
+def check_room_to_hold(table: CommandTable, context: Context, spec: CommandSpec, command: Args) -> bool:
+    """Return whether a write may return data. Raise RedanError if it may, and its reply could not be held. Hot path."""
+    if spec.inside is not None:
+        # Each of them is checked.
+        return True in [
+            check_room_to_hold(table, context, logged_spec(table, each), each) for each in spec.inside(command)
+        ]
+    # An internal command inside a transaction returns nothing that only a retry could recover.
+    if not returns_data(spec, command) or spec.name.startswith("redan."):
+        return False
+    context.request_ids.check_room(context.clock.stamp_ms)
+    # The other values that one command returns have limits (commands/base/write_replies).
+    value = context.db.peek(command[1], context.clock.expired_ms) if spec.group == "string" and command[1:] else None
+    if type(value) in (bytes, PagedString) and len(value) > (bytes_max := context.request_ids.held_bytes_max):  # type: ignore[arg-type]
+        raise RequestError(f"a reply of more than {bytes_max} bytes cannot be held for a retry; send no request id")
+    return True
+
+
+def hold_if_it_has_data(context: Context, request_id: bytes, arguments: bytes, reply: Reply, slot: int) -> None:
+    """Record the reply to a write that has passed ``check_room_to_hold``."""
+    if has_data(reply) and size_of(reply) <= BUILT_BYTES_MAX:
+        context.request_ids.hold(request_id, arguments, encode_replies([reply]), slot)
+    else:
+        context.request_ids.remember(request_id, arguments, reply, slot)
+
+
+def has_data(reply: Reply) -> bool:
+    """Return whether a reply has more than a number or a status."""
+    return isinstance(reply, (bytes, list, dict, ByProtocol, Verbatim))

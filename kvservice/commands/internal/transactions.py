@@ -2,8 +2,8 @@
 
 In the log: REDAN.EXEC <name of a watch or empty> <n> <n arguments> <n> <n arguments> …, one RESP array. The name is
 REDAN.EXEC.GROWING if a command inside may need memory. Two variants never enter the log: REDAN.EXEC.READING, if no
-command writes and no replicated watch ends; and REDAN.EXEC.SCRIPTED, if a command runs Lua, whose writes are logged
-instead.
+command writes and no replicated watch ends; and REDAN.EXEC.SCRIPTED, which runs on a draft whose writes are logged
+instead. That is for a command that runs Lua, and for writes beside replies that may not fit (protocol/returned_data).
 
 The leader alone has a watch, whose name ends with ``ON_LEADER``. These reads keep it:
 REDAN.LEADER.WATCH <name> <key> … starts a watch; REDAN.LEADER.WATCH.MORE adds keys only to an existing one; and
@@ -143,7 +143,7 @@ def start(context: Context, args: Args) -> Reply:
 
 
 def run_scripted(context: Context, args: Args) -> Several:
-    """Return the commands to run one by one, because one of them runs Lua."""
+    """Return the commands to run one by one on a draft."""
     replies: list[Reply] = []
     if args[1].endswith(ON_LEADER):
         # It has failed the check, or else the caller would have taken the name out.
@@ -212,9 +212,9 @@ def leader_unwatch(context: Context, args: Args) -> Reply:
     return OK
 
 
-def composed(watch: bytes, specs: Iterable[CommandSpec], commands: list[Args]) -> Whole:
+def composed(watch: bytes, specs: Iterable[CommandSpec], commands: list[Args], *, needs_draft: bool = False) -> Whole:
     """Return the REDAN.EXEC that runs ``commands``, whose specs are ``specs``. Hot path."""
-    return Whole(EXEC.name_for(set(specs)), watch, commands)
+    return Whole(EXEC.scripted if needs_draft else EXEC.name_for(set(specs)), watch, commands)
 
 
 @command.derived

@@ -24,6 +24,7 @@ from kvservice.commands.internal.versions import has_version
 from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import Reply
+from kvservice.protocol.returned_data import has_short_replies
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import with_home
@@ -79,7 +80,13 @@ def composed(
     comparisons: Sequence[Comparison], specs: Sequence[CommandSpec], if_so: Sequence[Args], if_not: Sequence[Args]
 ) -> Args:
     """Return the REDAN.TXN that runs ``if_so`` or ``if_not``; ``specs`` are the specs of both."""
-    args = [TXN.name_for(set(specs)), b"%d" % len(comparisons)]
+    name, count = TXN.name_for(set(specs)), len(if_so)
+    if name in (TXN.writing, TXN.growing) and not (
+        has_short_replies(specs[:count], if_so) and has_short_replies(specs[count:], if_not)
+    ):
+        # An internal command may depend on its entry, which a draft does not have yet.
+        name = name if any(spec.name.startswith("redan.") for spec in specs) else TXN.scripted
+    args = [name, b"%d" % len(comparisons)]
     for comparison in comparisons:
         args += comparison
     args.append(b"%d" % len(if_so))
@@ -142,7 +149,7 @@ def start(context: Context, args: Args) -> Reply:
 
 
 def run_scripted(context: Context, args: Args) -> Several:
-    """Return the commands to run one by one, because one of them runs Lua."""
+    """Return the commands to run one by one, because one of them runs Lua, or their replies may not fit."""
     is_so, commands = _chosen(context, args)
     replies: list[Reply] = []
     return Several(commands, replies, [int(is_so), replies], [])

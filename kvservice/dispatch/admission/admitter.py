@@ -110,6 +110,7 @@ class Admitter:
             watches,
             monitors,
             self.refusal_of,
+            shortcuts.needs_draft,
         )
         self.refusal_of_redirected: Callable[[CommandSpec, Args], RedanError | None] = unconnected()
         """Returns Moved for a command of the cluster port whose slot is on another shard."""

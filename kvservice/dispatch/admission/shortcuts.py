@@ -12,8 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence, Sized
 from dataclasses import replace
+from functools import partial
 from itertools import chain
 from operator import itemgetter
+from sys import maxsize
 from typing import Final, cast
 from weakref import WeakKeyDictionary
 
@@ -24,16 +26,19 @@ from kvservice.dispatch.admission.plain_commands import is_allowed_at, is_plain,
 from kvservice.dispatch.admission.replica_redirects import is_for_master
 from kvservice.dispatch.batch import COMMAND_BYTES
 from kvservice.dispatch.clients.pauses import Pauses
-from kvservice.dispatch.limits.growth import GrowthCheck, StoredSizes, estimate_growth, needs_length
+from kvservice.dispatch.execution.lag import FORWARD_ENTRIES
+from kvservice.dispatch.limits.growth import GrowthCheck, StoredSizes, estimate_growth, needs_length, stored_bytes
 from kvservice.dispatch.limits.reserved_memory import ReservedMemory, bytes_of
 from kvservice.dispatch.limits.room import Room
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import RedanError
+from kvservice.keyspace.slots import slot_of
 from kvservice.node.acl.prefixes import EVERY_KEY, NO_KEY, Prefixes, prefixes_of
 from kvservice.node.acl.rules import User
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.auditing import MANY_KEYS
+from kvservice.protocol.returned_data import has_short_replies
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, are_alike
 from kvservice.state_machine.bulk_deletions import bulk_deletions
@@ -203,6 +208,29 @@ class Shortcuts:
         if len(specs) < len(inside) or (session.is_trusted and any(spec.take_apart for spec in specs)):
             return None
         return specs if bytes_of(inside) <= CARRIED_BYTES_MAX and not _deletes_in_bulk(inside) else None
+
+    def needs_draft(self, db: int, specs: Sequence[CommandSpec], inside: Sequence[Args], follows_move: bool) -> bool:
+        """Return whether the commands between MULTI and EXEC write, and may have replies that do not fit. Hot path.
+
+        ``follows_move``: an unapplied write of the same client moves or copies data.
+        """
+        if not any(spec.is_write for spec in specs):
+            return False
+        machine, lag_entries = self._machine, self._status.node.lag_entries
+        is_behind = lag_entries is None or lag_entries > FORWARD_ENTRIES
+        knows_sizes = not (follows_move or is_behind or machine.is_paused)
+        try:
+            return not has_short_replies(specs, inside, partial(self._size_at, db) if knows_sizes else None)
+        except RedanError:
+            # The keys of a malformed command cannot be found.
+            return True
+
+    def _size_at(self, db: int, key: bytes) -> int:
+        """Return the memory of a key; more than any has if it is on another shard."""
+        shards = self._machine.shards
+        if shards.owned is not None and not shards.owned[slot_of(key)]:
+            return maxsize
+        return stored_bytes(self._machine.databases[db], key)
 
     def admits_control(self, session: Session, spec: CommandSpec, args: Args) -> bool:
         """Return whether a well-formed MULTI, EXEC, WATCH or UNWATCH is allowed, apart from its commands. Hot path."""

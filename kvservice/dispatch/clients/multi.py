@@ -12,7 +12,7 @@ Reference: Redis ``multi.c``, and ``rejectCommand`` in ``server.c``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from time import perf_counter_ns
@@ -39,6 +39,8 @@ from kvservice.state_machine.slot_check import slot_of_command
 
 Admitted = tuple[CommandSpec | None, Args, RedanError | None]
 """The spec and the arguments to run, and the error if the command is refused."""
+NeedsDraft = Callable[[int, Sequence[CommandSpec], Sequence[Args], bool], bool]
+"""``Shortcuts.needs_draft``."""
 
 ANSWER_OK: Final = answered(OK)
 ANSWER_QUEUED: Final = answered(QUEUED)
@@ -56,6 +58,7 @@ class Transactions:
         watches: ClientWatches,
         monitors: Monitors,
         refusal_of: Callable[[Session, CommandSpec, Args], RedanError | None],
+        needs_draft: NeedsDraft,
     ) -> None:
         self._table = table
         self._machine = machine
@@ -64,6 +67,7 @@ class Transactions:
         self._watches = watches
         self._monitors = monitors
         self._refusal_of = refusal_of
+        self.needs_draft = needs_draft
 
     def admit(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError | None) -> Admitted:
         """Admit a command that is inside a transaction or controls one. ``error`` is its refusal so far, if any."""
@@ -174,7 +178,12 @@ class Transactions:
         if not transaction.specs and not watch:
             self._count(spec)
             return ANSWERED, answered([]), None
-        whole = composed(watch, transaction.specs, transaction.commands)
+        specs, commands = transaction.specs, transaction.commands
+        # Earlier writes of the same pipeline are not pending yet.
+        follows_move = session.follows_move or session.has_pending_move or session.has_pending_copy
+        whole = composed(
+            watch, specs, commands, needs_draft=self.needs_draft(session.db, specs, commands, follows_move)
+        )
         internal_spec = self._table.find_any(whole[0])
         assert internal_spec is not None
         error = self._refusal_of(session, internal_spec, whole)
@@ -215,6 +224,7 @@ class MixedTransaction:
         watches: ClientWatches,
         internal: InternalClient,
         run_node_command: Callable[[ServerCall, CommandSpec, Args, int], Reply | Pending],
+        needs_draft: NeedsDraft,
     ) -> None:
         transaction = call.session.transaction
         assert transaction is not None
@@ -222,6 +232,7 @@ class MixedTransaction:
         self._watches = watches
         self._internal = internal
         self._run_node_command = run_node_command
+        self._needs_draft = needs_draft
         self._queued = enumerate(zip(transaction.specs, transaction.commands, strict=True))
         self._transaction = transaction
         self._answers: Iterator[Reply] = iter(())
@@ -255,7 +266,8 @@ class MixedTransaction:
             caller.on_script_reads = session.on_script_reads
             caller.logged_as = session, [b"EXEC", *chain.from_iterable(commands)]
             caller.update_flags()
-            self._internal.ask(session.db, [composed(watch, specs, commands)], self._data_replied, caller)
+            whole = composed(watch, specs, commands, needs_draft=self._needs_draft(session.db, specs, commands, False))
+            self._internal.ask(session.db, [whole], self._data_replied, caller)
         else:
             node = self._call.node
             node.stats.ran(node.table.by_name[b"EXEC"], 1, 0, 0)

@@ -159,7 +159,9 @@ class PlainTransactions:
         if not (inside and shortcuts.admits_control(session, self._exec, commands[-1])):
             return False
         specs = shortcuts.admitted_in_transaction(session, inside)
-        if specs is None or not shortcuts.reserve_for(specs, inside):
+        if specs is None or shortcuts.needs_draft(session.db, specs, inside, session.follows_move):
+            return False
+        if not shortcuts.reserve_for(specs, inside):
             return False
         kinds = set(specs)
         whole = Whole(EXEC.name_for(kinds), self._watches.take(session), inside)

@@ -95,7 +95,7 @@ class CommandBatchRunner:
     def _run_in_python(self, session: Session, text: bytes, batch: CommandBatch) -> None:
         """Run, count and answer the commands, given in RESP, that the fast path has left."""
         machine = self._machine
-        machine.replies.renew()
+        machine.replies.renew(batch.writes > 0)
         commands: list[Args] = [*decode_commands(text)]
         replies: list[Reply] = []
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from sys import maxsize
 from time import perf_counter_ns, time_ns
 from typing import Final, Protocol
 
@@ -19,7 +18,6 @@ from kvservice.dispatch.admission.rules import ANSWERED
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.execution.command_batches import CommandBatchRunner
 from kvservice.dispatch.execution.command_meter import CommandMeter
-from kvservice.dispatch.forwarding.replies_for_peers import ReplyTooLong
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.limits.write_costs import WriteCosts
 from kvservice.dispatch.reads.read_modes import ReadModes
@@ -29,7 +27,7 @@ from kvservice.dispatch.slicing.long_reads import LongReads
 from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
 from kvservice.dispatch.slicing.scheduler import SliceScheduler
 from kvservice.dispatch.slicing.turn_budget import TurnBudget
-from kvservice.errors import NoLeader, OutcomeUnknownError
+from kvservice.errors import NoLeader, OutcomeUnknownError, ReplyTooLarge
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.pausing import pause
 from kvservice.node.ports import ServerCall
@@ -44,7 +42,7 @@ from replication.core.messages import COMMANDS, CONFIGURATION, Entry, InstallSna
 from replication.errors import ReplicationError
 from replication.wiring import unconnected
 
-NOT_COUNTED_BY_LEADER: Final = (NoLeader, OutcomeUnknownError, ReplyTooLong)
+NOT_COUNTED_BY_LEADER: Final = (NoLeader, OutcomeUnknownError)
 """The errors of forwarding itself, as opposed to those of a command."""
 
 
@@ -94,7 +92,7 @@ class Runner:
         self.turn = TurnBudget(call_soon, self._release_for_turn)
         self.scheduler = SliceScheduler(call_later, is_turn_used_up=lambda: self.turn.is_used_up)
         machine.claim_time_to_read = self._claim_time_to_read
-        self.jobs = Jobs(self.scheduler)
+        self.jobs = Jobs(self.scheduler, machine.replies)
         self.long_replies = LongReplies(machine, stats, holds, self._count_long, self.scheduler, self.jobs)
         self.long_entries = LongEntries(machine, self.scheduler, self.turn)
         self.applying: object | None = None
@@ -412,7 +410,7 @@ class Runner:
                     self.stats.rejected(None, reply.cause)
                 if isinstance(reply.cause, OutcomeUnknownError):
                     session.is_in_doubt = True
-                    if not isinstance(reply.cause, ReplyTooLong):
+                    if reply.cause.reason != ReplyTooLarge.reason:
                         self.on_unknown(call)
             elif was_in_doubt and spec.is_write:
                 # Only a successful write ends the doubt: one that the leader refused never reached its log.
@@ -437,9 +435,7 @@ class Runner:
     def _run(self, call: Call) -> list[Reply]:
         spec = call.spec
         self.running = call
-        self.machine.replies.renew()
-        if call.session.is_batch:
-            self._renew_in_batch(call.specs[0])
+        self.machine.replies.renew(call.has_writes)
         if len(call.commands) > 1 and (
             spec is None or not _is_timed_together(call.session, spec) or self.meter.times_each
         ):
@@ -450,14 +446,6 @@ class Runner:
         if self.touch is not None:
             self.touch(call)
         return replies
-
-    def _renew_in_batch(self, spec: CommandSpec) -> None:
-        """Give a write a reply budget of its own. Reads share one, because those that it refuses are run again."""
-        if spec.is_write:
-            self.machine.replies.renew()
-            if spec.is_quick:
-                # They run together, and each returns one value at most.
-                self.machine.replies.left = maxsize
 
     def _run_timed(self, call: Call, costs: WriteCosts) -> list[Reply]:
         started_s = costs.now()
@@ -482,8 +470,6 @@ class Runner:
                         end += 1
                 if position and self.machine.context.applying:
                     pause()
-                if call.session.is_batch:
-                    self._renew_in_batch(spec)
                 timing = (call.session, call.arrived_ns, perf_counter_ns())
                 together = spec if end == position + 1 else specs[position:end]
                 replies += self._execute(call.db, together, commands[position:end], timing)

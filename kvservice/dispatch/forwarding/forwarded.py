@@ -9,8 +9,8 @@ The leader may dispatch a call in several parts. It reports the call as not appl
 data was given back. Otherwise the commands that ran get their replies, and the rest get NoLeader.
 
 Guarantees: every call is answered once, with a reply for each command or as not applied. A client's calls run in order.
-Long replies are sent in several responses. Nothing is sent after the stream has ended. A reply that is too long, cannot
-be encoded, or exceeds the node's buffer budget (node/client_buffers) becomes ``ReplyTooLong`` before it is encoded.
+Long replies are sent in several responses. Nothing is sent after the stream has ended. Unsent replies count towards the
+node's memory (node/reply_memory).
 Leaves to the caller: carrying requests and responses (dispatch/forwarding/streams), and ending the stream on
 ``CallDamaged``.
 Reference: Raft thesis, section 6.2.
@@ -28,7 +28,7 @@ from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.key_uses import record_uses
 from kvservice.dispatch.forwarding.pending_call import IS_ORDERED, IS_SHARED, NO_TOUCH, SKIPS_SLOW_LOG, TRACKS_SCRIPTS
 from kvservice.dispatch.forwarding.received_batches import ConnectionsPort, ReceivedBatches
-from kvservice.dispatch.forwarding.replies_for_peers import TOO_LONG, ReplyTooLong, encode_for_peer
+from kvservice.dispatch.forwarding.replies_for_peers import affordable, encode_for_peer, without_long
 from kvservice.dispatch.forwarding.script_reads import message_of
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.limits.room import Room
@@ -45,7 +45,7 @@ from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.lanes import Lane
 from kvservice.protocol.ordering import has_failure
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.reply_size import HEAD_BYTES, memory_of, size_of
+from kvservice.protocol.reply_size import memory_of, size_of
 from kvservice.protocol.session import REMOTE, RoutedCall, Session
 from kvservice.protocol.table import Args
 from kvservice.protocol.tracking_mode import ScriptReads
@@ -58,12 +58,8 @@ from replication.protobuf_fields import RepeatedField
 
 RESPONSE_BYTES_MAX: Final = 1024 * 1024
 """No reply is added to a response of this size, and a longer reply is sent in pieces of this size."""
-REPLY_BYTES_MAX: Final = 1000 * 1024 * 1024
-"""A reply that is longer does not fit into a message between nodes."""
 REPORTS_BYTES_MAX: Final = 8 * 1024 * 1024
 """While more than this of the keys that scripts have read is unsent, further reports say only that keys are missing."""
-SHORT_BYTES_MAX: Final = 256
-"""A reply that is no longer than the error in its place is always passed on, as those of most writes are."""
 STOPPED_MAX: Final = 10_000
 """Nothing tells a stream that a stopped session has ended. With more of them it refuses calls, and so is replaced."""
 REPLIES: Final = RepeatedField(raft_pb2.ForwardResponse, "replies", "replies")
@@ -76,13 +72,17 @@ class CallDamaged(ValueError):  # noqa: N818 - named as the errors of the tree
 class LongAnswer:
     """The unsent replies of a call that needs several responses."""
 
-    def __init__(self, address: str, replies: list[Reply]) -> None:
+    taken_bytes = None
+    """A node takes what it is sent, or else its link ends."""
+
+    def __init__(self, address: str, replies: list[Reply], *, has_written: bool) -> None:
         self.address = address
         self.replies = replies
+        self.has_written = has_written
 
     def evict(self) -> None:
         """Answer with errors in place of the long replies."""
-        self.replies[:] = within(self.replies, 0, 0)
+        self.replies[:] = without_long(self.replies)
 
 
 class ReceivedCall:
@@ -100,6 +100,11 @@ class ReceivedCall:
         """By arrival time, the parts that the router has taken and not given back. These may have been applied."""
         self.returned = 0
         """How many commands at its end will not run on this node."""
+
+    @property
+    def has_written(self) -> bool:
+        """Whether it may have changed data."""
+        return any(part.may_change_data for part in self.parts.values())
 
 
 class CallBacklog(Backlog):
@@ -150,6 +155,7 @@ class RemoteSession(CollectingSession[ReceivedCall]):
     kind = REMOTE
     is_stale = False
     """Its own node answers stale reads."""
+    taken_bytes = None
 
     def __init__(self, stream: ForwardedStream, remote_id: int) -> None:
         super().__init__(stream.ids.next_session_id(), stream.peer, "", 0.0)
@@ -231,9 +237,9 @@ class RemoteSession(CollectingSession[ReceivedCall]):
         for arrived_ns in submission.parts:
             del self._received[arrived_ns]
         if not submission.returned:
-            self._stream.answered(submission.id, replies, self.take_work_ns())
-        elif any(part.may_change_data for part in submission.parts.values()):
-            self._stream.answered(submission.id, replies + [ErrorReply(NoLeader())] * submission.returned)
+            self._stream.answered(submission, replies, self.take_work_ns())
+        elif submission.has_written:
+            self._stream.answered(submission, replies + [ErrorReply(NoLeader())] * submission.returned)
         else:
             self._stream.returned(submission.id)
         # The parts refer to this session. In that cycle, their arguments would wait for the garbage collector.
@@ -243,19 +249,17 @@ class RemoteSession(CollectingSession[ReceivedCall]):
             self._stream.forget(self)
 
     def count_coming(self, size_bytes: int) -> None:
-        """Count a part of a reply that is being made. Raise ReplyTooLong if there is no room for it."""
-        if self.coming_bytes + size_bytes > self._stream.call_bytes_max:
-            raise ReplyTooLong
+        """Count a part of a reply that is being made."""
         self.coming_bytes += size_bytes
-        self._stream.this_node.buffers.hold(self, self.coming_bytes)
+        self._stream.this_node.replies.hold(self, self.coming_bytes)
 
     def evict(self) -> None:
-        """Let no further long reply be made for the call that is being answered."""
-        self.coming_bytes = self._stream.call_bytes_max
+        """Give up the long replies of the call that is being answered."""
+        self.collected[:] = without_long(self.collected)
 
     def _forget_coming(self) -> None:
         self.coming_bytes = 0
-        self._stream.this_node.buffers.hold(self, 0)
+        self._stream.this_node.replies.hold(self, 0)
 
     def give_back(self, call: RoutedCall) -> None:
         """Note that a part was not applied, and take no more calls."""
@@ -331,7 +335,6 @@ class ForwardedStream:
         wake: Callable[[], None],
         flush: Callable[[], None] | None = None,
     ) -> None:
-        self._config = this_node.config
         self._machine = machine
         self.this_node = this_node
         self._status = status
@@ -387,11 +390,6 @@ class ForwardedStream:
         self._reports_bytes = 0
 
     @property
-    def call_bytes_max(self) -> int:
-        """How long the replies to one call may be together: the other node keeps them all until the last has come."""
-        return self.this_node.budget.client_bytes_max
-
-    @property
     def callers(self) -> int:
         """The number of sessions with pending calls."""
         return len(self._sessions)
@@ -417,7 +415,7 @@ class ForwardedStream:
             if self.is_refusing:
                 self.returned(call.call_id)
             elif call.db >= len(self._machine.databases):
-                self.answered(call.call_id, _no_such_database(call))
+                self._put(call.call_id, _no_such_database(call), 1)
             else:
                 session = self._sessions.get(call.session_id)
                 if session is None:
@@ -507,12 +505,13 @@ class ForwardedStream:
         length = size_of(replies[0])
         while count < len(replies) and (length := length + size_of(replies[count])) <= RESPONSE_BYTES_MAX:
             count += 1
-        part = replies[:count]
+        answer, memory = self._long_answers[call_id], self.this_node.replies
+        part = affordable(replies[:count], memory, 1, has_written=answer.has_written)
         del replies[:count]
         if replies:
             self._outgoing.appendleft((call_id, replies, 0))
         else:
-            self.this_node.buffers.hold(self._long_answers.pop(call_id), 0)
+            memory.hold(self._long_answers.pop(call_id), 0)
         return part
 
     def ended(self) -> None:
@@ -527,19 +526,19 @@ class ForwardedStream:
         self._spare = None
         self._outgoing.clear()
         while self._long_answers:
-            self.this_node.buffers.hold(self._long_answers.popitem()[1], 0)
+            self.this_node.replies.hold(self._long_answers.popitem()[1], 0)
 
     # -- for its sessions ---------------------------------------------------------------------------------------------
 
-    def answered(self, call_id: int, replies: list[Reply], work_ns: int = 0) -> None:
+    def answered(self, call: ReceivedCall, replies: list[Reply], work_ns: int = 0) -> None:
         """Send the replies of a call, and how long its commands have run (dispatch/limits/pipeline_parts)."""
         if size_of(replies) > RESPONSE_BYTES_MAX and not self._has_ended:
-            reply_bytes_max = min(REPLY_BYTES_MAX, self._config.output_buffer_bytes_max + HEAD_BYTES)
-            replies = within(replies, reply_bytes_max, self.call_bytes_max + HEAD_BYTES)
-            answer = self._long_answers[call_id] = LongAnswer(self.peer, replies)
-            self.this_node.buffers.hold(answer, memory_of(replies))
+            # A copy, because it is emptied as it is sent.
+            replies = replies[:]
+            answer = self._long_answers[call.id] = LongAnswer(self.peer, replies, has_written=call.has_written)
+            self.this_node.replies.hold(answer, memory_of(replies))
         # 0 would mean that the time is not reported.
-        self._put(call_id, replies, work_ns or 1)
+        self._put(call.id, replies, work_ns or 1)
 
     def report(self, remote_id: int, reads: ScriptReads) -> None:
         """Send the keys that a session's scripts have read."""
@@ -574,16 +573,3 @@ class ForwardedStream:
 def _no_such_database(call: raft_pb2.ForwardCall) -> list[Reply]:
     error = ErrorReply(RequestError("DB index is out of range"))
     return [error] * len(decode_commands(call.commands))
-
-
-def within(replies: list[Reply], reply_bytes_max: int, left_bytes: int, error: ErrorReply = TOO_LONG) -> list[Reply]:
-    """Return the replies with an error in place of each that is too long, by itself or behind those before it."""
-    kept: list[Reply] = []
-    for reply in replies:
-        size_bytes = size_of(reply)
-        if size_bytes <= max(SHORT_BYTES_MAX, min(reply_bytes_max, left_bytes)):
-            left_bytes -= size_bytes
-            kept.append(reply)
-        else:
-            kept.append(error)
-    return kept

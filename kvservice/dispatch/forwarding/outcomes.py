@@ -172,7 +172,7 @@ class SentCalls:
 
     def _run(self, call: Call) -> list[Reply]:
         self._runner.running = call
-        self._machine.replies.renew()
+        self._machine.replies.renew(call.has_writes)
         try:
             return self._machine.execute(call.db, call.specs, call.commands)
         finally:

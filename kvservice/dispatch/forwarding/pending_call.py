@@ -11,7 +11,7 @@ from typing import Final, Protocol
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.forwarding.arriving_reply import ArrivingReply
 from kvservice.errors import NotAppliedError
-from kvservice.node.client_buffers import ClientBuffers
+from kvservice.node.reply_memory import ReplyMemory
 from kvservice.protocol.authors import encode_authors
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Reply
@@ -120,10 +120,10 @@ class PendingCall:
         if not self.commands:
             self.replies = call.with_refusals([])
 
-    def add_piece(self, piece: bytes, buffers: ClientBuffers) -> None:
+    def add_piece(self, piece: bytes, memory: ReplyMemory) -> None:
         """Keep a piece of a long reply, unless its client has gone. That must not cost other clients their room."""
         session = self.call.session
-        self.arriving = self.arriving or ArrivingReply(buffers, session.address or "several clients")
+        self.arriving = self.arriving or ArrivingReply(memory, session.address or "several clients")
         if session.is_closed:
             self.arriving.discard()
         else:

@@ -9,27 +9,35 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from kvservice.errors import OutcomeUnknownError
+from kvservice.errors import NoMemoryForReply, ReplyTooLarge
+from kvservice.node.reply_memory import MEASURED_EVERY_BYTES, ReplyMemory
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.reply_size import size_of
+from kvservice.state_machine.reply_budget import DROPPED
+
+SHORT_BYTES_MAX: Final = 256
+NOT_ENCODED: Final = ErrorReply(ReplyTooLarge("the command was executed, but its reply could not be passed on"))
 
 log = Log("forwarding")
 
 
-class ReplyTooLong(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
-    """The command ran, and its reply does not fit into a message or into the memory for client buffers."""
+def affordable(replies: list[Reply], memory: ReplyMemory, copies: int, *, has_written: bool) -> list[Reply]:
+    """Return replies that are about to be encoded, with errors in place of the long ones if memory is lacking.
 
-    grpc_status = "RESOURCE_EXHAUSTED"
-    reason = "REPLY_TOO_LARGE"
-    default_text = (
-        "the command was executed, but its reply is too long to be passed on by this node "
-        "(output-buffer-bytes-max, process-memory-max); ask for less, or ask the leader"
-    )
+    They share their values with the keyspace, whereas each copy of their encoding takes its whole size.
+    """
+    if (size_bytes := copies * size_of(replies)) <= MEASURED_EVERY_BYTES:
+        return replies
+    if has_written:
+        return without_long(replies, DROPPED) if memory.would_die(0, size_bytes) else replies
+    return replies if memory.has_room(0, size_bytes) else without_long(replies, ErrorReply(NoMemoryForReply()))
 
 
-TOO_LONG: Final = ErrorReply(ReplyTooLong())
-NOT_ENCODED: Final = ErrorReply(ReplyTooLong("the command was executed, but its reply could not be passed on"))
+def without_long(replies: list[Reply], error: ErrorReply = DROPPED) -> list[Reply]:
+    """Return the replies with an error in place of each that is longer than that."""
+    return [reply if size_of(reply) <= SHORT_BYTES_MAX else error for reply in replies]
 
 
 def encode_for_peer(replies: Sequence[Reply], peer: str) -> bytes:

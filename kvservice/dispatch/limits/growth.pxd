@@ -28,7 +28,7 @@ cdef class GrowthCheck:
     cdef object _sizes, _string_bytes_max
 
 
-cdef _stored_bytes(db, key)
+cpdef stored_bytes(db, key)
 
 @cython.locals(is_uncertain=bint, has_swapped=bint, mixes_databases=bint)
 cpdef estimate_growth(PredictedSizes sizes, commands)

@@ -55,7 +55,7 @@ class StoredSizes:
 
     def __call__(self, key: bytes, /) -> int:
         """Return about how many bytes the value at a key takes."""
-        return _stored_bytes(self.db, key)
+        return stored_bytes(self.db, key)
 
     def copied(self, key: bytes, /) -> int:
         """Return about how many bytes its elements take in another collection."""
@@ -109,11 +109,11 @@ class PredictedSizes(StoredSizes):
         for sizes in self._layers:
             if place in sizes:
                 return sizes[place]
-        return _stored_bytes(db, key)
+        return stored_bytes(db, key)
 
     def copied(self, key: bytes, /) -> int:
         """Return about how many bytes its elements take in another collection, even if an earlier write fails."""
-        return max(super().copied(key), _stored_bytes(self.db, key), self._largest.get(key, 0))
+        return max(super().copied(key), stored_bytes(self.db, key), self._largest.get(key, 0))
 
     def stored(self, key: bytes, /) -> Value | None:
         """Return the value that a key has now."""
@@ -211,7 +211,8 @@ class GrowthCheck:
         return True
 
 
-def _stored_bytes(db: Database, key: bytes) -> int:
+def stored_bytes(db: Database, key: bytes) -> int:
+    """Return the memory of the value at a key."""
     value = db.peek(key, db.clock.expired_ms)
     if type(value) is int:
         return INT_TEXT_BYTES_MAX  # Commands copy its digits, which take more than the number.

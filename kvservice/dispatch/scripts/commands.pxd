@@ -30,7 +30,8 @@ cdef class ScriptCommands:
     cdef list _used
     cdef bint _is_read_only
     cdef Py_ssize_t _short_bytes, _written_bytes_max
-    cdef object _host, _largest_bytes, _observer, _prefixes, _refusals, _session, _slot, _stats, _table, _work
+    cdef object _host, _largest_bytes, _observer, _prefixes, _refusals, _replies, _session, _slot, _stats
+    cdef object _table, _work
 
     cpdef begin_script(self, session, work, slot=*)
     @cython.locals(usage=_Usage)

@@ -24,7 +24,7 @@ from kvservice.dispatch.limits.growth import StoredSizes, grows_string
 from kvservice.dispatch.scripts.ports import Host
 from kvservice.dispatch.scripts.refusals import KEEPS_TOO_MUCH, UNKNOWN, NoRoom, Refusals, TooMuchWritten
 from kvservice.dispatch.scripts.sort import SORTS, sort_in_script
-from kvservice.errors import OutOfMemory, RedanError, RequestError
+from kvservice.errors import NoMemoryForReply, OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.slots import slot_of
 from kvservice.node.acl.prefixes import EVERY_KEY, Prefixes, PrefixesBySpec
 from kvservice.observability.stats import Stats
@@ -97,6 +97,7 @@ class ScriptCommands:
 
     def __init__(self, draft: Draft, table: CommandTable, stats: Stats, host: Host) -> None:
         self._draft = draft
+        self._replies = draft.context.replies
         self._table = table
         self._stats = stats
         self._host = host
@@ -123,6 +124,8 @@ class ScriptCommands:
         self._written_bytes_max = min(self._host.config.script_write_bytes_max + admitted_bytes, maxsize)
         self._short_bytes = self._refusals.short_bytes
         self.is_short_of_memory = is_short_of_memory
+        # A batch that was given up may have been in the middle of a read.
+        self._replies.may_refuse = False
         self.added_bytes = self._largest_bytes = 0
         """Memory that writes like SETRANGE and COPY have added, and the most that one of them has."""
 
@@ -228,12 +231,17 @@ class ScriptCommands:
         elif usage.runs_on_node:
             reply = self._run_on_node(spec, args)
         else:
+            self._replies.may_refuse = True
             reply = draft.read(spec, args)
+            self._replies.may_refuse = False
         if not usage.calls:
             self._used.append(usage)
         usage.calls += 1
         usage.spent_ns += now_ns() - started_ns
         if type(reply) is ErrorReply:
+            if type(reply.cause) is NoMemoryForReply:
+                # The writes beside this read must not take effect without it.
+                raise NoRoom(OutOfMemory(f"{reply.cause.text}; nothing was done"))
             self._stats.failed(spec, reply.cause)
             self.last_error = reply
         elif usage.is_write:

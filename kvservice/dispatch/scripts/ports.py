@@ -8,6 +8,7 @@ from typing import Protocol
 from kvservice.commands.scripting.scripts import Work
 from kvservice.errors import OutOfMemory, RedanError
 from kvservice.node.acl.prefixes import PrefixesBySpec
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
@@ -44,6 +45,8 @@ class Host(Protocol):
 
 class ScriptsHost(Host, Protocol):
     """What scripts need of the node."""
+
+    budget: MemoryBudget
 
     @property
     def engine(self) -> Engine:

@@ -51,11 +51,16 @@ class NoRoom(Exception):  # noqa: N818 - not an error yet
 
 
 class TooMuchAnswered(RequestError):  # noqa: N818 - named like the other errors
-    """The reply of a script, or of a command beside one, is more than the node holds for a client."""
+    """The reply of a script or of a transaction that writes is more than the node can hold, send or keep."""
 
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "SCRIPT_REPLY_TOO_LARGE"
     default_text = "the reply is larger than script_memory_max and output_buffer_bytes_max; nothing was done"
+
+    @classmethod
+    def beyond(cls, limit_bytes: int, origin: str) -> TooMuchAnswered:
+        """Return the error for another limit."""
+        return cls(f"the reply is larger than {limit_bytes} bytes, {origin}; nothing was done")
 
 
 class Refusals:

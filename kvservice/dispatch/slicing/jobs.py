@@ -3,7 +3,8 @@
 Such a *job* reads nothing that can change: a view of an index, or immutable documents. So it needs no log entry in
 order to pause (keyspace/pausing).
 
-Guarantees: a job stops at its next pause when its client disconnects, and its ``finally`` blocks run.
+Guarantees: a job stops at its next pause when its client disconnects, and its ``finally`` blocks run. The pause
+raises NoMemoryForReply if the node has no memory for the job.
 Leaves to the caller: bounding how many jobs run together, and the order of a client's replies.
 """
 
@@ -14,8 +15,10 @@ from time import perf_counter_ns
 from typing import Final
 
 from kvservice.dispatch.slicing.scheduler import SliceScheduler
+from kvservice.errors import NoMemoryForReply
 from kvservice.keyspace.pausing import Sliced
 from kvservice.protocol.session import Session
+from kvservice.state_machine.reply_budget import ReadGrowth, ReplyBudget
 
 SLICE_SECONDS: Final = 0.0
 """In the simulator a slice takes no time, so no write would overtake a job. There it sleeps so long after each."""
@@ -25,22 +28,33 @@ WAIT_SECONDS: Final = 0.02
 class Jobs:
     """The unfinished jobs of one node."""
 
-    def __init__(self, scheduler: SliceScheduler) -> None:
+    def __init__(self, scheduler: SliceScheduler, replies: ReplyBudget) -> None:
         self._scheduler = scheduler
+        self._replies = replies
         self._paused: list[Sliced] = []
         self.pauses = 0
         """How often any job has paused."""
 
     def run(
-        self, session: Session, job: Callable[[], None], must_wait: Callable[[], bool] = bool
+        self, session: Session, job: Callable[[], None], then: Callable[[], None], must_wait: Callable[[], bool] = bool
     ) -> Generator[float, None, int]:
         """Run a job as a part of a scheduler's task; return how many ns it has taken.
 
-        After a pause, it stays paused while ``must_wait`` returns True.
+        ``then`` runs after it, and may pause too, but never fails for lack of memory. After a pause, both stay paused
+        while ``must_wait`` returns True.
         """
         slices = Sliced(self._scheduler.is_over)
+        growth = ReadGrowth(self._replies.meter)
+        may_refuse = True
+
+        def work() -> None:
+            nonlocal may_refuse
+            job()
+            may_refuse = False
+            then()
+
         started_ns = perf_counter_ns()
-        is_paused = slices.begin(job)
+        is_paused = slices.begin(work)
         spent_ns = perf_counter_ns() - started_ns
         while is_paused and not session.is_closed:
             self.pauses += 1
@@ -50,7 +64,9 @@ class Jobs:
                 yield WAIT_SECONDS
             self._paused.remove(slices)
             started_ns = perf_counter_ns()
-            is_paused = slices.resume()
+            is_refused = may_refuse and not growth.has_room()
+            may_refuse &= not is_refused
+            is_paused = slices.resume(NoMemoryForReply() if is_refused else None)
             spent_ns += perf_counter_ns() - started_ns
         slices.abandon()
         return spent_ns

@@ -138,7 +138,7 @@ class WebApplication:
             session.forget()
 
     def _json(self, request: Request, body: msgspec.Struct, status: int) -> Response:
-        return json_response(body, status, self._this_node.buffers, request.address)
+        return json_response(body, status, self._this_node.replies, request.address)
 
     def _open_session(self, request: Request, user: bytes) -> ApiSession:
         session = ApiSession(

@@ -12,7 +12,6 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from kvservice.commands.internal.txn import ABSENT, EQUAL, PRESENT, VERSION, Comparison, has_digest
 from kvservice.errors import RedanError, RequestError, ScriptMissing, ScriptStopped
 from kvservice.grpc.commands import check_value, refusal
-from kvservice.grpc.convert import with_room_for_writes
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.http.api.call import Call
@@ -96,12 +95,11 @@ async def run_transaction(call: Call, body: TransactionRequest) -> TransactionRe
     comparisons = [_comparison(call, one, f"compare[{position}]") for position, one in enumerate(body.compare)]
     success, failure = _branch(call, body.commands, "commands"), _branch(call, body.otherwise, "otherwise")
     has_held, replies = await call.transact(comparisons, success, failure)
-    branch, bytes_max = success if has_held else failure, call.config.output_buffer_bytes_max
+    branch = success if has_held else failure
     replies = [
         ErrorReply(_error_of(call, args, reply.cause)) if isinstance(reply, ErrorReply) else reply
         for args, reply in zip(branch, replies, strict=True)
     ]
-    replies = with_room_for_writes(call.table, branch, replies, bytes_max, _too_large(bytes_max))
     return TransactionResult(has_held, _converted(call, replies))
 
 
@@ -165,13 +163,10 @@ def _comparison(call: Call, condition: Condition, field: str) -> Comparison:
     return Comparison(PRESENT if condition.exists else ABSENT, key)
 
 
-def _too_large(bytes_max: int) -> HttpError:
-    return reply_too_large(f"The command ran, but its reply has more than {bytes_max} bytes (output-buffer-bytes-max).")
-
-
 def _converted(call: Call, reply: Reply) -> Any:
     """Convert a reply to JSON data. A large reply is converted lazily, while it is sent."""
     size_bytes, bytes_max = size_of(reply), call.config.output_buffer_bytes_max
-    if size_bytes > bytes_max + HEAD_BYTES:
-        raise _too_large(bytes_max)
+    if size_bytes > bytes_max + HEAD_BYTES and call.has_only_read:
+        text = f"The command ran, but its reply has more than {bytes_max} bytes (output-buffer-bytes-max)."
+        raise reply_too_large(text)
     return LargeReply(reply) if size_bytes > SLICE_BYTES else reply_to_json(reply)

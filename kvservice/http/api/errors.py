@@ -30,10 +30,7 @@ STATUS_OF_GRPC: Final = {"UNAUTHENTICATED": 401, "PERMISSION_DENIED": 403, "NOT_
 REPLY_TOO_LARGE: Final = "REPLY_TOO_LARGE"
 OWN_CODES: Final = (WrongCluster.reason, RequestIdExpired.reason)
 """Errors that the Redis protocol does not have."""
-NO_ROOM_FOR_REPLY: Final = (
-    "The command ran, but its reply does not fit into the memory for client buffers (output-buffer-bytes-max, "
-    "process-memory-max). Ask for less."
-)
+NO_ROOM_FOR_REPLY: Final = "The command ran, but the node has no memory for its reply (process-memory-max)."
 
 
 class HttpError(RedanError):

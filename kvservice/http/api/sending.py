@@ -2,7 +2,7 @@
 
 Guarantees: the body is sent in slices as fast as the client reads, yielding to the event loop between slices. The JSON
     of a large reply, which can be six times its size, is never in memory as a whole. Unsent data counts against the
-    node's budget (node/client_buffers). If the response is evicted or cannot be encoded, the connection is closed.
+    node's budget (node/reply_memory). If the response is evicted or cannot be encoded, the connection is closed.
 Leaves to the caller: the size limit of a single reply (http/api/commands).
 """
 
@@ -22,7 +22,7 @@ from starlette.types import Receive, Scope, Send
 
 from kvservice.http.api.values import reply_to_json, to_json
 from kvservice.http.caller import ABORT
-from kvservice.node.client_buffers import ClientBuffers
+from kvservice.node.reply_memory import ReplyMemory
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import ByProtocol, MapReply, PairsReply, Reply
 from kvservice.protocol.reply_size import SLICE_BYTES, memory_of, slices_of
@@ -45,17 +45,17 @@ def string_field(value: bytes) -> Any:
     return LargeReply(value) if len(value) > SLICE_BYTES else to_json(value)
 
 
-def json_response(body: msgspec.Struct, status: int, buffers: ClientBuffers, address: str) -> Response:
+def json_response(body: msgspec.Struct, status: int, memory: ReplyMemory, address: str) -> Response:
     """Return the response that has a result or a failure as its body."""
     for name in body.__struct_fields__:
         if isinstance(large := getattr(body, name), LargeReply):
             others = msgspec.json.encode(msgspec.structs.replace(body, **{name: msgspec.UNSET}))[1:-1]
             head = b'{%b"%b":' % (others and others + b",", name.encode())
-            return SlicedResponse(_result(head, large.reply), memory_of(large.reply), status, buffers, address)
+            return SlicedResponse(_result(head, large.reply), memory_of(large.reply), status, memory, address)
     encoded = msgspec.json.encode(body)
     if len(encoded) < SLICE_BYTES:
         return Response(encoded + b"\n", status, media_type="application/json")
-    response = SlicedResponse(chain(_cut(encoded), [b"\n"]), len(encoded), status, buffers, address)
+    response = SlicedResponse(chain(_cut(encoded), [b"\n"]), len(encoded), status, memory, address)
     response.headers["content-length"] = str(len(encoded) + 1)
     return response
 
@@ -66,14 +66,15 @@ class SlicedResponse(Response):
     media_type = "application/json"
 
     def __init__(
-        self, slices: Iterator[bytes], memory_bytes: int, status: int, buffers: ClientBuffers, address: str
+        self, slices: Iterator[bytes], memory_bytes: int, status: int, memory: ReplyMemory, address: str
     ) -> None:
         self.status_code = status
         self.init_headers()
         self.address = address
         self._slices = slices
         self._memory_bytes = memory_bytes
-        self._buffers = buffers
+        self._memory = memory
+        self.taken_bytes = 0
         self._abort: Callable[[], None] = lambda: None
         self._is_aborted = False
 
@@ -87,16 +88,17 @@ class SlicedResponse(Response):
         """Send the response. The task is cancelled if the client disconnects (http/caller)."""
         self._abort = scope["state"][ABORT]
         try:
-            self._buffers.hold(self, self._memory_bytes)
+            self._memory.hold(self, self._memory_bytes)
             await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
             while (encoded := next(self._slices, None)) is not None:
                 await send({"type": "http.response.body", "body": encoded, "more_body": True})
+                self.taken_bytes += len(encoded)
                 await sleep(0)
         except Exception as error:
             log.error(Event.REPLY_FAILED, address=self.address, error=repr(error), exc_info=error)
             self.evict()
         finally:
-            self._buffers.hold(self, 0)
+            self._memory.hold(self, 0)
         if self._is_aborted:
             await _disconnect(receive)
         else:

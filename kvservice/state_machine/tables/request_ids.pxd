@@ -6,7 +6,7 @@ cdef list _HEADS
 cdef class RequestIdTable:
     cdef readonly object digest
     cdef readonly Py_ssize_t bytes_used
-    cdef readonly object _answers, _late_count, _level, _long, _newest_ms, _retries, _stamp_ms
+    cdef readonly object _answers, _held, _late_count, _level, _long, _newest_ms, _retries, _stamp_ms, _voters
     cdef readonly dict _by_slot, _late, _owners
     cdef readonly list _late_heap
 

@@ -5,7 +5,8 @@ This is replicated state, so every node has the same replies, also after a failo
 are evicted beyond ``REQUESTS_MAX``. At 1,000 such writes a second, that gives a client 100 seconds to retry; a later
 retry is refused (tables/retries). Beyond ``BYTES_MAX``, the oldest long replies are dropped and their ids stay. Below
 feature level 8 the ids go too. Answers that arrive from another shard keep their age, so that its old ones do not push
-out the recent ones of this shard.
+out the recent ones of this shard. Whatever this table forgets, a recent reply with data is still found in
+tables/held_replies.
 
 From feature level 5 on, a client's id begins with a prefix for its user, so users never share an id. During an upgrade,
 one attempt of a request may have the prefix while another lacks it. Those two match if the command is the same.
@@ -26,16 +27,18 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
-from kvservice.errors import OutcomeUnknownError, RequestError, RequestIdExpired
+from kvservice.errors import NoRoomForRetries, OutcomeUnknownError, RequestError, RequestIdExpired
 from kvservice.keyspace.pausing import each_of
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
-from kvservice.state_machine.behaviour_levels import LONG_REPLIES_GO_BEFORE_IDS
+from kvservice.state_machine.behaviour_levels import LONG_REPLIES_GO_BEFORE_IDS, REPLIES_ARE_HELD_FOR_RETRIES
+from kvservice.state_machine.tables.held_replies import HeldReplies, room_bytes
 from kvservice.state_machine.tables.registry import FeatureLevel, StateTables
 from kvservice.state_machine.tables.retries import MARK, RetryTable, without_age
+from kvservice.state_machine.tables.voter_memory import VoterMemoryTable
 from kvservice.structures.untracked import untracked
 
 REQUESTS_MAX: Final = 100_000
@@ -120,6 +123,8 @@ class RequestIdTable:
         """Returns the time for a new answer."""
         self._level = FeatureLevel() if tables is None else tables.feature_level
         self._retries = RetryTable() if tables is None else tables.of(RetryTable)
+        self._held = HeldReplies() if tables is None else tables.of(HeldReplies)
+        self._voters = VoterMemoryTable() if tables is None else tables.of(VoterMemoryTable)
         self._long: OrderedDict[bytes, None] = OrderedDict()
         """The ids of the answers with a long reply."""
         self._answers: OrderedDict[bytes, Answer] = OrderedDict()
@@ -161,12 +166,15 @@ class RequestIdTable:
 
     def knows(self, request_id: bytes) -> bool:
         """Return whether a request is remembered."""
-        return request_id in self._answers
+        return request_id in self._answers or request_id in self._held.by_id
 
     def find(self, request_id: bytes, arguments: bytes) -> Answer | None:
         """Return the answer with this id, or else the one to the same request from the other side of an upgrade."""
         answers = self._answers
-        if (answer := answers.get(request_id)) is not None:
+        answer = answers.get(request_id)
+        if (answer is None or not answer.reply) and (held := self._held.by_id.get(request_id)) is not None:
+            return Answer(request_id, held.arguments, held.reply, held.slot)
+        if answer is not None:
             return answer
         if owner_of(request_id):
             answer = answers.get(request_id[OWNER_BYTES:])
@@ -203,6 +211,26 @@ class RequestIdTable:
     def remember(self, logged_id: bytes, arguments: bytes, reply: Reply, slot: int = NO_SLOT) -> None:
         """Record the reply to a new request."""
         self.remember_encoded(logged_id, arguments, encode_kept_reply(reply), slot)
+
+    @property
+    def holds_replies(self) -> bool:
+        """Whether replies with data are held (tables/held_replies)."""
+        return self._level.value >= REPLIES_ARE_HELD_FOR_RETRIES
+
+    @property
+    def held_bytes_max(self) -> int:
+        """The length of the longest reply that can be held."""
+        return min(room_bytes(self._voters), MEASURED_BYTES_MAX)
+
+    def check_room(self, stamp_ms: int) -> None:
+        """Raise NoRoomForRetries if an entry with this timestamp can hold no further reply."""
+        if not self._held.has_room(self._voters, stamp_ms):
+            raise NoRoomForRetries
+
+    def hold(self, logged_id: bytes, arguments: bytes, reply: bytes, slot: int = NO_SLOT) -> None:
+        """Record the encoded reply to a new request, and hold it."""
+        self.remember_encoded(logged_id, arguments, reply if len(reply) <= REPLY_BYTES_MAX else b"", slot)
+        self._held.add(without_age(logged_id), arguments, reply, slot, self._stamp_ms())
 
     def remember_encoded(self, logged_id: bytes, arguments: bytes, reply: bytes, slot: int = NO_SLOT) -> None:
         """Like ``remember``, for a result of ``encode_kept_reply``."""

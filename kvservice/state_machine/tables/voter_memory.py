@@ -1,7 +1,7 @@
 """The memory limit of each voter, from which the default of ``maxmemory`` follows (cluster/voter_memory).
 
 It is replicated so that a leader also knows the limit of a voter that has been down since before the leader started.
-No entry's effect depends on it.
+The room for held replies follows from it too (tables/held_replies).
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from kvservice.state_machine.tables.registry import Record, TableFormat, checksu
 
 
 class VoterMemoryTable:
-    """Bytes by the name of a voter. A single voter does not write it."""
+    """Bytes by the name of a voter. A single voter writes it only once it holds many replies."""
 
     def __init__(self) -> None:
         self.limits: dict[str, int] = {}

@@ -117,7 +117,7 @@ def test_failure_to_send_reply_closes_connection_but_entry_is_still_applied(monk
     connection.data_received(b"GETDEL old\r\nINCR count\r\n")
     assert node.run(writer, "INCR count") == [2]
     assert connection.is_closed
-    assert node.replica.this_node.buffers.held_bytes == 0
+    assert node.replica.this_node.buffers.held_bytes == node.replica.this_node.replies.held_bytes == 0
 
 
 @pytest.mark.parametrize(
@@ -167,7 +167,7 @@ def forwarded_call(count):
     stream = node.new_forwarded_stream("n2", lambda: None)
     session = RemoteSession(stream, 1)
     session.waiting.append((count, ReceivedCall(7, 0)))
-    return node.replica.this_node.buffers, stream, session
+    return node.replica.this_node.replies, stream, session
 
 
 def passed_on(stream):
@@ -175,18 +175,18 @@ def passed_on(stream):
     return [reply for response in responses for answer in response.replies for reply in decode_replies(answer.replies)]
 
 
-def test_leader_limits_memory_of_replies_buffered_for_commands_forwarded_by_follower():
-    buffers, stream, session = forwarded_call(11)
+def test_leader_counts_and_passes_on_replies_that_exceed_the_buffers_of_its_own_clients():
+    memory, stream, session = forwarded_call(11)
     for _ in range(10):
         session.deliver([bytes(300_000)])
-    assert 900_000 < buffers.held_bytes < 1_000_000
+    assert 3_000_000 < memory.held_bytes < 3_100_000
     session.deliver([OK])
-    assert [type(reply) for reply in passed_on(stream)] == [bytes] * 3 + [ErrorReply] * 7 + [type(OK)]
-    assert buffers.held_bytes == 0
+    assert [type(reply) for reply in passed_on(stream)] == [bytes] * 10 + [type(OK)]
+    assert memory.held_bytes == 0
 
 
 def test_reply_that_cannot_be_encoded_for_peer_becomes_reply_too_large_error(monkeypatch):
-    _buffers, stream, session = forwarded_call(1)
+    _memory, stream, session = forwarded_call(1)
     monkeypatch.setattr(
         replies_for_peers, "encode_replies", lambda r: no_memory() if r == [b"v"] else encode_replies(r)
     )

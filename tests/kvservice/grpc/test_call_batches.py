@@ -164,7 +164,7 @@ async def test_long_reply_and_blocked_call_do_not_delay_the_calls_beside_them(mo
         await client.execute(b"RPUSH", b"empty", b"job")
         assert (await blocked).values == [b"job"]
         await until(lambda: not node.replica.this_node.calls)
-        assert node.replica.this_node.buffers.held_bytes == 0
+        assert node.replica.this_node.replies.held_bytes == 0
 
 
 async def test_replies_of_one_batch_do_not_count_against_each_other(monkeypatch):

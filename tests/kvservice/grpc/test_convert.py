@@ -60,7 +60,7 @@ replies: st.SearchStrategy[Reply] = st.recursive(
 
 
 def sent(batch: list[Reply], limit: int = LIMIT) -> list[kv_pb2.Value]:
-    return list(kv_pb2.PipelineResponse.FromString(asyncio.run(encode_values(batch, limit))).values)
+    return list(kv_pb2.PipelineResponse.FromString(b"".join(asyncio.run(encode_values(batch, limit)))).values)
 
 
 @pytest.mark.slow
@@ -195,7 +195,7 @@ def test_compiled_encoder_rejects_a_value_that_does_not_fit_its_field(fields: ob
 
 
 def test_long_reply_is_encoded_as_protobuf_over_many_turns() -> None:
-    reply: Reply = ByProtocol(None, {b"results": [{b"id": b"key"}] * 5000})
+    reply: Reply = ByProtocol(None, {b"results": [{b"id": b"key"}] * 20_000})
     kind = kv_pb2.ExecuteResponse.DESCRIPTOR
     assert len([*encode_response(kind, Layout(kind), {"value": reply}, b"").__await__()]) > 5
     assert len([*encode_values([reply], LIMIT).__await__()]) > 5

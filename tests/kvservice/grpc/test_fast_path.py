@@ -13,6 +13,7 @@ import pytest_asyncio
 
 from kvservice.grpc.call_batches import CallBatch
 from kvservice.grpc.session import ApiSession
+from kvservice.protocol.reply_size import HEAD_BYTES
 from kvservice.protocol.table import Args
 from kvservice.settings.redis_names import change_redis_settings
 from redan.kv.v1 import kv_pb2
@@ -261,10 +262,7 @@ async def test_grpc_set_is_rejected_as_overloaded_when_request_buffer_is_full() 
 async def test_grpc_get_fails_when_reply_exceeds_max_message_size() -> None:
     async with serving(grpc_max_message_bytes=64 * 1024) as (_, client):
         await become_known(client)
-        # A reply of exactly the maximum size is sent. The header, tag and length count toward that size.
-        await client.execute(b"SET", b"k", bytes(65_400))
-        answer = await client.kv.Get(kv_pb2.GetRequest(key=b"k"))
-        longest = 65_400 + 64 * 1024 - answer.ByteSize()
+        longest = 64 * 1024 - HEAD_BYTES
         await client.execute(b"SETRANGE", b"k", b"%d" % (longest - 1), b"x")
         assert len((await client.kv.Get(kv_pb2.GetRequest(key=b"k"))).value) == longest
         await client.execute(b"APPEND", b"k", b"x")

@@ -230,18 +230,17 @@ async def test_unread_grpc_responses_are_limited_by_output_buffer_size(method: s
 
 
 @needs_front
-async def test_grpc_error_for_full_output_buffer_says_whether_call_may_have_run(node: Node) -> None:
+async def test_full_output_buffer_refuses_new_grpc_calls_and_answers_those_that_have_written(node: Node) -> None:
     running, client = node
     await client.execute(b"SET", b"k", bytes(10_000))
     running.log.is_held = True
-    taken = asyncio.ensure_future(failure_of(client.execute(b"GETDEL", b"k")))
+    taken = asyncio.ensure_future(client.execute(b"GETDEL", b"k"))
     await until(lambda: running.replica.status.node.proposals_pending > 0)
     front_of(running).unsent_bytes_max = 0
     running.log.release()
-    dropped, refused = await taken, await failure_of(client.execute(b"PING"))
-    assert (dropped.reason, dropped.outcome) == ("REPLY_TOO_LARGE", "unknown")
+    assert (await taken).bulk == bytes(10_000)
+    refused = await failure_of(client.execute(b"PING"))
     assert (refused.reason, refused.outcome) == ("OVERLOADED", "not_applied")
-    assert "output-buffer-bytes-max" in dropped.message
     assert "output-buffer-bytes-max" in refused.message
 
 

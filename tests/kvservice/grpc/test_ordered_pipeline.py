@@ -141,7 +141,7 @@ async def test_resent_write_fails_if_only_a_later_write_was_applied(node: Node) 
         ("SET k v", ErrorReply(CommitTimeout()), "COMMIT_TIMEOUT"),
         ("SET k v", OK, OUT_OF_ORDER),
         ("EVAL script 0", 1, OUT_OF_ORDER),
-        ("GETDEL k", ErrorReply(errors.WriteReplyDropped()), OUT_OF_ORDER),
+        ("GETDEL k", ErrorReply(errors.ReplyTooLarge()), OUT_OF_ORDER),
     ],
 )
 def test_no_command_behind_a_failure_reports_success(line: str, reply: Reply, reason: str) -> None:
@@ -163,4 +163,4 @@ def test_ordered_stream_stops_at_every_error_that_the_python_client_retries() ->
         if stops_session(error):
             stopping.add(kind.reason)
     # These commands have run in their place, so nothing can overtake them.
-    assert stopping == retried - {"REPLY_TOO_LARGE", "WRITE_REPLY_DROPPED"} | {EXPIRED}
+    assert stopping == retried - {"REPLY_TOO_LARGE", "NO_ROOM_FOR_RETRIES"} | {EXPIRED}

@@ -203,7 +203,7 @@ async def test_grpc_pipeline_applies_backpressure_when_client_does_not_read(node
     sender = asyncio.create_task(send())
     gate = running.api.gate
     size = batch(999, *["GET large"] * 4).ByteSize()
-    buffers, limit = running.replica.this_node.buffers, running.replica.this_node.config.output_buffer_bytes_max
+    buffers, limit = running.replica.this_node.replies, running.replica.this_node.config.output_buffer_bytes_max
     await until(lambda: buffers.held_bytes >= limit)
     # The server goes on for others, and takes no further batch of this client, which has hundreds to send.
     for _ in range(50):
@@ -278,7 +278,7 @@ async def test_oversized_reply_in_grpc_pipeline_fails_only_that_command() -> Non
 @pytest.mark.parametrize("request_id", ["", "id"])
 @pytest.mark.parametrize("is_txn", [False, True])
 @pytest.mark.parametrize("read", ["GET k", "EVAL_RO return(redis.call('GET',KEYS[1])) 1 k"])
-async def test_reads_leave_room_in_the_response_for_what_a_write_has_removed(
+async def test_writing_batch_beyond_the_message_limit_is_answered_whole_and_such_a_txn_changes_nothing(
     read: str, pop: str, request_id: str, is_txn: bool
 ) -> None:
     async with serving(grpc_max_message_bytes=65536, value_bytes_max=40_000, key_bytes_max=100) as (_, client):
@@ -286,12 +286,15 @@ async def test_reads_leave_room_in_the_response_for_what_a_write_has_removed(
             await client.kv.Set(kv_pb2.SetRequest(key=key, value=b"x" * length))
         request = batch(1, read, read, pop, "EXISTS job")
         if is_txn:
-            values = (await client.kv.Txn(kv_pb2.TxnRequest(success=request.commands, request_id=request_id))).values
+            refused = await failure_of(
+                client.kv.Txn(kv_pb2.TxnRequest(success=request.commands, request_id=request_id))
+            )
+            assert (refused.reason, refused.outcome) == ("SCRIPT_REPLY_TOO_LARGE", "rejected")
+            assert (await client.execute(b"STRLEN", b"job")).integer == 40_000
         else:
             request.commands[2].request_id = request_id
             values = (await converse(client, request))[0].values
-    assert [len(value.bulk) for value in values] == [20_000, 0, 40_000, 0]
-    assert [value.error.reason for value in values] == ["", "REPLY_TOO_LARGE", "", ""]
+            assert [len(value.bulk) for value in values] == [20_000, 20_000, 40_000, 0]
 
 
 async def test_oversized_key_or_value_in_grpc_pipeline_fails_only_that_command() -> None:

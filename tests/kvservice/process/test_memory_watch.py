@@ -9,6 +9,7 @@ from kvservice.node import memory_budget
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.memory_budget import MemoryBudget
 from kvservice.node.memory_watch import WAIT_SECONDS_MAX, MemoryWatch
+from kvservice.node.reply_memory import ReplyMemory
 from kvservice.observability import allocator
 from kvservice.protocol.reply import OK
 from kvservice.settings.config import GB, MB, Config
@@ -44,7 +45,7 @@ def pod(now=float):
     config = Config(process_memory_max=GB, maxmemory=512 * MB)
     budget = MemoryBudget(config)
     buffers = ClientBuffers(budget)
-    return budget, buffers, MemoryWatch(budget, buffers, FakeNode().machine, now)
+    return budget, buffers, MemoryWatch(budget, buffers, ReplyMemory(budget, buffers), FakeNode().machine, now)
 
 
 @pytest.mark.parametrize(("resident_mb", "evictions"), [(850, [0, 0]), (900, [1, 0])])
@@ -84,7 +85,9 @@ class Saving(FakeNode):
         self.resident_bytes, self.client = resident_mb * MB, self.peer()
         budget = self.replica.this_node.budget
         budget.read_resident_bytes = lambda: self.resident_bytes
-        watch = MemoryWatch(budget, self.replica.this_node.buffers, self.machine, lambda: self.now_s)
+        watch = MemoryWatch(
+            budget, self.replica.this_node.buffers, self.replica.this_node.replies, self.machine, lambda: self.now_s
+        )
         self.replica.runner.long_entries.must_wait = watch.delays_entry
         self.ends_long_entries = False
         self.write_all()

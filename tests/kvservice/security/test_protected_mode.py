@@ -63,7 +63,8 @@ def called_from(peer: str) -> CallContext:
 def gate(**settings: Any) -> Gate:
     config = Config(**settings)
     node = FakeThisNode(config)
-    return Gate(config, node.permissions, Pending, UnsentAnswers(config, node.buffers), lambda _method, _error: None)
+    unsent = UnsentAnswers(config, node.buffers, node.replies)
+    return Gate(config, node.permissions, Pending, unsent, lambda _method, _error: None)
 
 
 def test_protected_mode_rejects_remote_grpc_call_and_explains_how_to_allow_it() -> None:

@@ -1,4 +1,4 @@
-"""A few short commands cannot make a node gather unbounded replies, and a replay gathers none."""
+"""A few short commands cannot exhaust a node with their replies, and what a write has removed is always returned."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ from tests.kvservice.fake_node import FakeNode
 MB = 1024 * 1024
 BUDGET = 4 * MB
 COUNT = 60
+FREE = 48 * MB
+"""The free memory of a node that is short of it."""
 FILL = [f"SETRANGE big {MB - 1} x", f"RPUSH list {'e' * MB}", f"HSET hash f {'v' * MB}"]
 READS = ["GETRANGE big 1 -1", "GET big", "MGET big", "LINDEX list 0", "LRANGE list 0 -1", "HGETALL hash"]
 WRITES = ["GETEX big", "LMOVE list list LEFT RIGHT", "SORT list ALPHA"]
@@ -25,8 +27,16 @@ WRITES = ["GETEX big", "LMOVE list list LEFT RIGHT", "SORT list ALPHA"]
 
 @pytest.fixture
 def node():
-    node = FakeNode(output_buffer_bytes_max=BUDGET, value_bytes_max=2 * MB)
+    node = FakeNode(process_memory_max=400 * MB, output_buffer_bytes_max=BUDGET, value_bytes_max=2 * MB)
     node.run(node.peer(), *FILL)
+    return node
+
+
+@pytest.fixture
+def short_node(node):
+    """A node whose free memory shrinks by what ``peak_of`` traces."""
+    budget = node.replica.this_node.budget
+    budget.read_resident_bytes = lambda: budget.limit_bytes - FREE + tracemalloc.get_traced_memory()[0]
     return node
 
 
@@ -48,32 +58,56 @@ def replayed(node):
     return machine, peak
 
 
+def executed(node, *lines):
+    """Return the reply to a transaction. One that logs nothing is confirmed by a round, as a read is."""
+    peer = node.peer()
+    replies = node.run(peer, "MULTI", *lines, "EXEC")
+    while peer.pending:
+        node.end_round()
+        node.fire_timers()
+        node.turn()
+    return [*replies, *peer.taken()][-1]
+
+
 def reasons(replies):
     return {reply.cause.reason for reply in replies if isinstance(reply, ErrorReply)}
 
 
 @pytest.mark.parametrize("line", READS + WRITES)
-def test_transaction_whose_replies_exceed_size_limit_still_applies_its_writes(node, line):
-    replies, peak = peak_of(lambda: node.run(node.peer(), "MULTI", "SET a 1", *[line] * COUNT, "INCR a", "EXEC")[-1])
-    assert peak < BUDGET + 6 * MB
-    assert (replies[0], replies[-1], len(replies)) == (OK, 2, COUNT + 2)
-    assert reasons(replies[:4]) == set()
-    assert reasons(replies) == {"REPLIES_TOO_LARGE" if line in READS else "WRITE_REPLY_DROPPED"}
+def test_transaction_that_writes_is_refused_as_a_whole_if_no_node_could_hold_its_replies(short_node, line):
+    node, entries = short_node, len(short_node.driver.log)
+    reply, peak = peak_of(lambda: executed(node, "SET a 1", *[line] * 5000, "INCR a"))
+    assert peak < FREE
+    assert reply.text.endswith(b"nothing was done")
+    assert (node.payloads()[entries:], node.run(node.peer(), "EXISTS a")) == ([], [0])
+
+
+@pytest.mark.parametrize("line", READS + WRITES)
+def test_transaction_that_writes_gets_replies_beyond_the_output_limit_and_is_replayed_without_them(node, line):
+    replies = node.run(node.peer(), "MULTI", "SET a 1", *[line] * 12, "INCR a", "EXEC")[-1]
+    assert (replies[0], [round(size_of(reply) / MB) for reply in replies[1:-1]], replies[-1]) == (OK, [1] * 12, 2)
     machine, peak = replayed(node)
     assert peak < (100_000 if line in READS else 4 * MB)
     assert machine.is_equal(node.machine)
 
 
-@pytest.mark.parametrize("line", READS + WRITES)
-@pytest.mark.parametrize("before", [[], ["SET a 1"]])
-def test_pipeline_replies_stay_within_memory_limit(node, before, line):
+@pytest.mark.parametrize("line", READS)
+def test_pipeline_that_only_reads_stays_within_the_output_limit(node, line):
     peer = node.peer()
-    replies, peak = peak_of(lambda: node.run(peer, *before, *[line] * COUNT))
+    replies, peak = peak_of(lambda: node.run(peer, *[line] * COUNT))
     assert peak < BUDGET + 6 * MB
-    assert len(replies) == len(before) + COUNT
+    assert len(replies) == COUNT
     assert reasons(node.run(peer, line)) == set(), "the next command has a budget of its own"
-    machine, _peak = replayed(node)
-    assert machine.is_equal(node.machine)
+
+
+@pytest.mark.parametrize("line", READS + WRITES)
+def test_pipeline_that_writes_stays_within_the_free_memory(short_node, line):
+    node, peer = short_node, short_node.peer()
+    replies, peak = peak_of(lambda: node.run(peer, "SET a 1", *[line] * COUNT, "INCR a"))
+    assert peak < FREE
+    assert (len(replies), replies[-1], reasons(replies[:10])) == (COUNT + 2, 2, set())
+    assert reasons(node.run(peer, line)) == set(), "the next command has a budget of its own"
+    assert replayed(node)[0].is_equal(node.machine)
 
 
 LIST = "RPUSH q{0} {1}"
@@ -117,28 +151,20 @@ def test_write_keeps_the_reply_with_what_it_has_removed(node, line, is_transacti
 @pytest.mark.parametrize(
     ("fill", "pop"), [("RPUSH q", "LPOP q"), ("SADD q", "SPOP q"), ("ZADD q", "ZPOPMIN q")], ids=["list", "set", "zset"]
 )
-def test_pops_of_very_short_elements_keep_their_replies_behind_reads_that_use_up_the_budget(node, fill, pop, count):
+def test_pops_of_very_short_elements_keep_their_replies_behind_reads_beyond_the_output_limit(node, fill, pop, count):
     words = " ".join(f"{number} {number}" for number in range(450))
     node.run(node.peer(), f"{fill} {words}")
     pops = [f"{pop} {count}"] * (400 // count)
     replies = node.run(node.peer(), "MULTI", *["LRANGE list 0 -1"] * 6, *pops, "EXEC")[-1]
-    assert reasons(replies) == {"REPLIES_TOO_LARGE"}
+    assert reasons(replies) == set()
     assert all(len(reply) >= count for reply in replies[6:])
     assert replayed(node)[0].is_equal(node.machine)
 
 
-def test_replies_of_very_short_elements_stay_within_memory_limit():
+def test_pops_of_very_short_elements_beyond_the_output_limit_return_all_of_them():
     node = FakeNode(output_buffer_bytes_max=MB, value_bytes_max=1024, key_bytes_max=100)
     node.run(node.peer(), *[f"RPUSH q{' a' * 1000}"] * 300)
-    replies = node.run(node.peer(), "MULTI", *["LPOP q 1000"] * 300, "EXEC")[-1]
-    assert sum(size_of(reply) for reply in replies if isinstance(reply, list)) < 2 * MB
-
-
-def test_pops_of_very_short_elements_leave_the_allowance_for_a_large_value_that_is_removed():
-    node = FakeNode(output_buffer_bytes_max=MB, value_bytes_max=100_000, key_bytes_max=100)
-    node.run(node.peer(), *[f"RPUSH q{' a' * 1000}"] * 130, f"SET job {'x' * 90_000}")
-    writes = [*["LPOP q 1000"] * 130, "SETRANGE z 60000 x", "GETDEL job"]
-    assert node.run(node.peer(), "MULTI", *writes, "EXEC")[-1][-1] == b"x" * 90_000
+    assert node.run(node.peer(), "MULTI", *["LPOP q 1000"] * 300, "EXEC")[-1] == [[b"a"] * 1000] * 300
 
 
 def test_transaction_that_deletes_what_it_has_read_gets_all_of_it(node):
@@ -149,20 +175,13 @@ def test_transaction_that_deletes_what_it_has_read_gets_all_of_it(node):
     assert node.run(peer, "MULTI", *lines, "EXEC")[-1] == [b"v" * MB, 1] * TAKEN_COUNT
 
 
-def test_data_that_short_commands_make_and_remove_again_stays_within_memory_limit(node):
-    lines = [f"SETRANGE made {MB - 1} x", "GETDEL made"] * COUNT
-    replies, peak = peak_of(lambda: node.run(node.peer(), *lines))
-    assert peak < 2 * BUDGET + 6 * MB
-    assert "WRITE_REPLY_DROPPED" in reasons(replies)
-
-
 @pytest.mark.parametrize("is_transaction", [False, True])
-@pytest.mark.parametrize("remove", ["DEL made", "GETDEL made"])
-def test_temporary_key_that_is_made_read_and_deleted_makes_no_room_for_replies(node, remove, is_transaction):
-    lines = [f"SETRANGE made {MB - 1} x", "GETRANGE made 1 -1", remove] * COUNT
-    replies, peak = peak_of(lambda: node.run(node.peer(), *(["MULTI", *lines, "EXEC"] if is_transaction else lines)))
-    assert peak < 2 * BUDGET + 6 * MB
-    assert "REPLIES_TOO_LARGE" in reasons(replies[-1] if is_transaction else replies)
+@pytest.mark.parametrize("take", [["GETDEL made"], ["GETRANGE made 1 -1", "DEL made"]], ids=["pop", "read"])
+def test_data_that_short_commands_make_and_remove_again_stays_within_the_free_memory(short_node, take, is_transaction):
+    node, lines = short_node, [f"SETRANGE made {MB - 1} x", *take] * 2 * COUNT
+    replies, peak = peak_of(lambda: [executed(node, *lines)] if is_transaction else node.run(node.peer(), *lines))
+    assert peak < FREE
+    assert reasons(replies)
     assert replayed(node)[0].is_equal(node.machine)
 
 
@@ -195,22 +214,10 @@ def test_replaying_raft_log_restores_the_full_reply_stored_for_an_idempotency_ke
 
 
 @pytest.mark.uncompiled
-def test_read_that_runs_out_of_memory_in_transaction_returns_oom_error(node, monkeypatch):
+def test_read_that_runs_out_of_memory_undoes_the_transaction_that_writes(node, monkeypatch):
     def exhausted(_ctx, _value):
         raise MemoryError
 
     monkeypatch.setattr("kvservice.commands.strings.strings.whole_text", exhausted)
-    first, read, last = node.run(node.peer(), "MULTI", "INCR n", "GET big", "INCR n", "EXEC")[-1]
-    assert (first, read.text, last) == (1, b"OOM there is not enough memory for the reply", 2)
-
-
-def test_reply_size_limit_also_applies_to_long_transaction_that_runs_in_steps(node):
-    runner = node.replica.runner
-    runner.long_entries.first_slice_ns = runner.scheduler.budget_ns = 0
-    pauses = []
-    node.replica.pauses.begin_entry = lambda: pauses.append(True)
-    replies = node.run(
-        node.peer(), "MULTI", "SET a 1", *["STRLEN a"] * 3_000, *["GET big", *["STRLEN a"] * 500] * 9, "EXEC"
-    )[-1]
-    assert pauses
-    assert sum(type(reply) is bytes for reply in replies) <= BUDGET // MB + 1
+    reply = executed(node, "INCR n", "GET big", "GET big", "INCR n")
+    assert (reply.cause.reason, node.run(node.peer(), "EXISTS n")) == ("OUT_OF_MEMORY", [0])

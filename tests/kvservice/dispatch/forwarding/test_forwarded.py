@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.dispatch.forwarding import forwarded as forwarded_module
 from kvservice.dispatch.forwarding.pending_call import IS_SHARED, TRACKS_SCRIPTS
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply_codec import decode_replies
@@ -52,21 +51,19 @@ def test_forwarded_transaction_selecting_database_missing_on_leader_is_rejected(
     assert "DB index is out of range" in error
 
 
-def test_oversized_forwarded_reply_becomes_error_without_affecting_other_replies(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(forwarded_module, "RESPONSE_BYTES_MAX", 1000)
-    monkeypatch.setattr(forwarded_module, "REPLY_BYTES_MAX", 3000)
+def test_forwarded_read_that_the_leader_cannot_encode_fails_without_affecting_other_replies() -> None:
     cluster = cluster_led_by_n1()
-    n2 = cluster.nodes["n2"]
+    n2, value = cluster.nodes["n2"], b"v" * 500_000
     peer = n2.peer()
-    n2.send(peer, f"SET k {'v' * 1900}")
-    n2.send(peer, "GET k", "MGET k k", "GET none", "GET k", "STRLEN k")
+    n2.send(peer, f"SET k {value.decode()}")
+    cluster.settle()
+    budget = cluster.nodes["n1"].replica.this_node.budget
+    budget.read_resident_bytes = lambda: budget.limit_bytes - 4_000_000
+    n2.send(peer, "GET k", f"MGET{' k' * 10}", "GET none", "GET k", "STRLEN k")
     cluster.settle()
     replies = texts(peer.taken())
-    assert isinstance(replies[2], str)
-    assert "too long to be passed on" in replies[2]
-    assert replies[:2] + replies[3:] == ["OK", b"v" * 1900, None, b"v" * 1900, 1900]
+    assert replies[2].startswith("OOM the node has too little free memory for the reply")
+    assert replies[:2] + replies[3:] == ["OK", value, None, value, len(value)]
 
 
 def test_leader_rejects_forwarded_commands_that_must_run_on_clients_own_node() -> None:

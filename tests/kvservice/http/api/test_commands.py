@@ -8,7 +8,6 @@ from http.client import HTTPConnection
 import pytest
 
 from kvservice.errors import CommitTimeout, LeadershipLost, OutcomeUnknownError
-from kvservice.grpc.convert import ReplyTooLarge
 from kvservice.http.api.decoding import ARGUMENTS_MAX, VALUES_MAX
 from kvservice.http.api.errors import error_of_request, failure_of, status_of
 from kvservice.http.api.routes import ROUTES
@@ -98,7 +97,7 @@ def test_http_reports_failed_read_only_script_as_not_applied(http):
 
 
 @pytest.mark.parametrize("count", [3, 60])
-def test_oversized_http_reply_names_its_limit_and_leaves_only_a_write_in_doubt(tmp_path, count):
+def test_oversized_http_reply_fails_for_a_read_and_is_sent_whole_for_a_write(tmp_path, count):
     limits = [word for name in ("output-buffer", "query-buffer", "value") for word in (f"--{name}-bytes-max", "1mb")]
     read = ["LRANGE", "k", 0, -1]
     with ClusterProcesses(tmp_path, 2, *limits) as cluster, cluster.leader().client() as client:
@@ -108,28 +107,21 @@ def test_oversized_http_reply_names_its_limit_and_leaves_only_a_write_in_doubt(t
         for node in cluster.running():
             with http_of(node) as http:
                 answers = [
-                    ("no", command(http, *read)),
-                    ("no", command(http, "EVAL_RO", "return redis.call(unpack(ARGV))", 0, *read)),
-                    ("no", transaction(http, commands=[read])),
-                    ("unknown", command(http, "EVAL", "return redis.call(unpack(ARGV))", 0, *read)),
+                    command(http, *read),
+                    command(http, "EVAL_RO", "return redis.call(unpack(ARGV))", 0, *read),
+                    transaction(http, commands=[read]),
                 ]
-                with_write = transaction(http, commands=[read, ["SET", "job", "next", "GET"]])
-                if count <= 3:
-                    too_large, taken = with_write.json()["replies"]
-                    assert (too_large["error"]["code"], taken) == ("REPLY_TOO_LARGE", "first")
-                    client.set("job", "first")
-                else:
-                    answers.append(("unknown", with_write))
-                    # A page has no limit of its own, and is dropped from the client buffers.
-                    answers.append(("no", http.get("/v1/key?key=k")))
-            for applied, answer in answers:
-                assert refusal(answer, applied) == (400, "REPLY_TOO_LARGE"), answer.request.content
+                elements, taken = transaction(http, commands=[read, ["SET", "job", "next", "GET"]]).json()["replies"]
+            assert ([*map(len, elements)], taken) == ([500_000] * count, "first")
+            client.set("job", "first")
+            for answer in answers:
+                assert refusal(answer, "no") == (400, "REPLY_TOO_LARGE"), answer.request.content
                 assert "output-buffer-bytes-max" in answer.json()["error"]["message"]
 
 
 @pytest.mark.parametrize("error", [*OutcomeUnknownError.__subclasses__(), OutcomeUnknownError])
 def test_no_http_error_leaves_a_read_in_doubt(error):
-    raised = error(2, 1) if error is ReplyTooLarge else error("outcome: no reply")
+    raised = error("outcome: no reply")
     assert failure_of(error_of_request(raised, is_evicted=False, only_reads=True)).error.applied == "no"
     assert failure_of(error_of_request(raised, is_evicted=False, only_reads=False)).error.applied == "unknown"
 

@@ -11,6 +11,7 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.state_machine.behaviour_levels import RETRIES_HAVE_AGES
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables import request_ids, retries
+from kvservice.state_machine.tables.held_replies import HELD_MS
 from kvservice.state_machine.tables.retries import as_retry
 from tests.kvservice.shards.test_mover import SLOT, Shards
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
@@ -70,6 +71,7 @@ def test_snapshot_keeps_forgotten_time_retried_ids_and_the_order_of_long_replies
     restarted = Log(loaded_from(log.machine))
     for each in (log, restarted):
         assert (increment(each, b"retried"), increment(each, b"lost", 1)) == (NOT_KEPT, EXPIRED)
+        each.stamp_ms += HELD_MS
         each.say(f"SET k {'x' * 1400}", "REDAN.ONCE d GETDEL k")
         assert [result_of(each.say(f"REDAN.ONCE {name} GETDEL k")) for name in "bd"] == [NOT_KEPT, b"x" * 1400]
     assert restarted.machine.is_equal(log.machine)
