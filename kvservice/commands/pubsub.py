@@ -84,7 +84,7 @@ def _channels(ctx: Context, args: Args, kind: bytes) -> Reply:
             "Try PUBSUB HELP."
         )
     names = [name[1:] for name in ctx.tables.of(Subscriptions).totals if name.startswith(kind)]
-    return [name for name in names if len(args) == 2 or matcher(args[2])(name)]
+    return [*names] if len(args) == 2 else [*filter(matcher(args[2]), names)]
 
 
 @command(

@@ -8,7 +8,7 @@ Splitting a pattern cannot pause, and takes up to a microsecond for each byte. S
 meets a name that is long enough to match it.
 
 Guarantees: matches as Redis does, also for unclosed classes, reversed ranges, escapes in classes and trailing
-backslashes. The last 256 patterns are cached.
+backslashes. The last 256 short patterns are cached, in a few megabytes at most.
 Leaves to the caller: keeping patterns that are tried again and again in a ``PatternIndex`` (protocol/name_indexes).
 Reference: the Redis command page of KEYS; the behaviour of Redis 7 where that page is silent.
 """
@@ -66,14 +66,20 @@ def may_match_after(pattern: bytes, start: bytes) -> bool:
     return True
 
 
-@lru_cache(maxsize=256)
 def matcher(pattern: bytes, ignore_case: bool = False, limits_stars: bool = True) -> Matches:
     """Return a function that tests whether a name matches ``pattern``. ``limits_stars`` applies STARS_MAX."""
+    return (_cached_matcher if len(pattern) <= SHORT_BYTES_MAX else _new_matcher)(pattern, ignore_case, limits_stars)
+
+
+def _new_matcher(pattern: bytes, ignore_case: bool, limits_stars: bool) -> Matches:
     if is_literal(pattern) and not ignore_case:
         return pattern.__eq__
     if len(pattern) <= SHORT_BYTES_MAX:
         return Segments(segments_of(pattern, ignore_case))
     return _LongPattern(pattern, ignore_case, limits_stars).matches
+
+
+_cached_matcher: Final = lru_cache(maxsize=256)(_new_matcher)
 
 
 class _LongPattern:

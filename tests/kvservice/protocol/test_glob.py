@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -100,3 +102,11 @@ def test_random_glob_patterns_match_same_keys_as_redis(
     assert reply.startswith(b"*%d\r\n" % len(ours)), (text, names, reply)
     for name in ours:
         assert encode_reply(name) in reply
+
+
+@pytest.mark.parametrize("end", [b"", b"*"])
+def test_long_glob_pattern_is_not_kept_after_its_use(end: bytes) -> None:
+    pattern = b"a" * 1000 + end
+    references = sys.getrefcount(pattern)
+    assert matcher(pattern)(b"a" * 1000)
+    assert sys.getrefcount(pattern) == references
