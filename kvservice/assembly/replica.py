@@ -62,6 +62,7 @@ from kvservice.dispatch.slicing.dataset_walks import DatasetWalks
 from kvservice.dispatch.slicing.paused_entries import PausedEntries
 from kvservice.dispatch.slicing.speculator import Speculator
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
+from kvservice.keyspace.read_caches import ReadCaches
 from kvservice.node.starting import StartingNode
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.stats import Stats
@@ -134,6 +135,9 @@ class ReplicaParts:
         self.this_node.on_config_changed.append(self._config_changed)
         budget = self.this_node.budget
         self.backpressure = Backpressure(budget, self.this_node.buffers, status, timers, lambda: router.bytes_pending)
+        machine.context.index_limits.caches = ReadCaches(
+            machine.databases, lambda cached_bytes: budget.cache_room(machine.memory.used_bytes, cached_bytes)
+        )
         self.indexing = Indexing(runner, timers, budget)
         self.queries = Queries(runner, self.indexing, status, timers, budget, immediate_reads.finish)
         self.index_writers = IndexWriters(config, machine, self.indexing, status, timers, holds)
@@ -168,7 +172,7 @@ class ReplicaParts:
         self.pubsub = PubSub(config, machine, status, ids, timers, client)
         runner.on_answered.append(self.pubsub.send_messages)
         self.monitors = Monitors(table, machine.context, timers.soon)
-        self.tracking = Tracking(runner, holds, self.this_node.sessions, timers.soon)
+        self.tracking = Tracking(runner, holds, self.this_node.sessions, timers.soon, budget)
         self.shortcuts = Shortcuts(
             machine, self.this_node, status, router, pauses, self.room, self.reserved_memory, self.monitors.readers
         )

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -30,6 +31,7 @@ from kvservice.dispatch.leader.log_ahead import AheadNotes
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.status import ReplicaStatus
 from kvservice.errors import Loading, RedanError
+from kvservice.keyspace.read_caches import ReadCaches
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import Stats
@@ -161,12 +163,15 @@ class StateLoader:
     async def replay(self) -> None:
         """Apply what the log holds; see snapshots/replay."""
         assert self._node is not None
-        await recovery.replay(self._node, self._opening.scheduler)
+        tidy = partial(self._machine.between_entries, partial(recovery.fit_caches, self._machine))
+        await recovery.replay(self._node, self._opening.scheduler, tidy)
 
     def new_machine(self) -> Machine:
         """Return an empty machine to load a snapshot into."""
         machine = Machine(TABLE, self._opening.config.databases, random.Random)
         machine.on_defect = self._machine.on_defect
+        bytes_max = self._machine.context.index_limits.caches.bytes_max
+        machine.context.index_limits.caches = ReadCaches(machine.databases, bytes_max)
         return machine
 
     @property

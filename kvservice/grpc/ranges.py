@@ -2,8 +2,8 @@
 
 The position in a page token (grpc/page_tokens) is the last key that was examined.
 
-Guarantees: a key that exists throughout a listing appears on exactly one page. Before a DeleteRange, every node builds
-its ordered key index, so that the deletion does not stall other clients.
+Guarantees: a key that exists throughout a listing appears on exactly one page. Before a DeleteRange, every node with
+room builds its ordered key index, so that the deletion does not stall other clients.
 Leaves to the caller: nothing.
 Reference: commands/internal/key_ranges.
 """

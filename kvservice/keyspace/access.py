@@ -35,6 +35,11 @@ RECENT_USES: Final = 4096
 """How many reads are kept for the leader. Of more, it gets the latest. state_machine/fast_path has the same number."""
 
 
+def bytes_for(key_count: int) -> int:
+    """Return the size of a table that has grown for so many keys."""
+    return 4 << (max(CELLS_MIN, CELLS_PER_KEY * key_count) - 1).bit_length()
+
+
 class AccessTable:
     """The cells of one database. ``fraction()`` is a random number in [0, 1)."""
 
@@ -43,6 +48,7 @@ class AccessTable:
         "began",
         "cells",
         "fraction",
+        "is_cache",
         "lfu",
         "lfu_decay_minutes",
         "lfu_log_factor",
@@ -66,6 +72,8 @@ class AccessTable:
         """The step at which tracking began."""
         self.asked_ms = now_ms
         """Time of the last OBJECT IDLETIME. The table is dropped if neither that command nor the policy needs it."""
+        self.is_cache = True
+        """Whether the eviction policy does not need the table. Its size is then up to keyspace/read_caches."""
         self.lfu = lfu
         self.fraction = fraction
         self.lfu_log_factor = lfu_log_factor
@@ -85,8 +93,8 @@ class AccessTable:
         return 4 * len(self.cells)
 
     def is_short_of(self, key_count: int) -> bool:
-        """Return whether there are fewer than four cells per key."""
-        return len(self.cells) < CELLS_PER_KEY * key_count
+        """Return whether whoever records an access has to ``reserve`` first."""
+        return len(self.cells) < CELLS_PER_KEY * key_count and not self.is_cache
 
     def reserve(self, key_count: int) -> None:
         """Grow to four cells per key. Doubling repeats the cells, so every key keeps its data."""

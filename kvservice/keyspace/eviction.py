@@ -62,8 +62,6 @@ class Evictor:
         """Victims that are not deleted yet, with the bytes that each will free."""
         self.leaving_bytes = 0
         """Sum of these bytes."""
-        self.extra_key_bytes = 0
-        """What a key counts beyond its cost (keyspace/memory)."""
         self._next_db = 0
         self._policy = "noeviction"
         self._needs_use = self._is_volatile = False
@@ -75,12 +73,17 @@ class Evictor:
         """Whether accesses are tracked: for the policy, or because OBJECT IDLETIME ran within the last hour."""
         return self._needs_use or any(db.access is not None for db in self._databases)
 
-    def drop_unasked(self, now_ms: int) -> None:
-        """Stop the tracking that OBJECT IDLETIME started, once the command is no longer used. Call periodically."""
-        if not self._needs_use:
-            for db in self._databases:
-                if db.access is not None and now_ms - db.access.asked_ms > UNASKED_MS:
-                    db.access = None
+    def tidy(self, now_ms: int) -> None:
+        """Grow the policy's tables, and drop those of OBJECT IDLETIME once it is no longer used. Call periodically."""
+        for db in self._databases:
+            if db.access is None:
+                continue
+            if self._needs_use:
+                # A follower records no access for the writes that it applies. If the table grew only with the next
+                # access, a read would make a new leader evict keys.
+                db.access.reserve(db.key_count)
+            elif now_ms - db.access.asked_ms > UNASKED_MS:
+                db.access = None
 
     def configure(
         self, policy: str, samples: int, now_ms: int, lfu_log_factor: int = 10, lfu_decay_minutes: int = 1
@@ -100,6 +103,7 @@ class Evictor:
                 db.access = AccessTable(now_ms, lfu=policy.endswith("lfu"), fraction=self._fraction)
                 db.access.reserve(db.key_count)
             if db.access is not None:
+                db.access.is_cache = not self._needs_use
                 db.access.lfu_log_factor = lfu_log_factor
                 db.access.lfu_decay_minutes = lfu_decay_minutes
 
@@ -147,7 +151,7 @@ class Evictor:
             return []
         if not self._policy.endswith("random"):
             keys = sum([db.key_count for db in databases])
-            average = sum([db.bytes_used for db in databases]) // max(1, keys) + self.extra_key_bytes + 1
+            average = sum([db.bytes_used for db in databases]) // max(1, keys) + 1
             count = min(count_max, bytes_needed // average + 1)
             if count > ONE_BY_ONE_MAX:
                 return self._choose_from_buckets(databases, count)
@@ -246,4 +250,4 @@ class Evictor:
         db = self._databases[db_index]
         expiry_bytes = 0 if db.stored_expiry(key) is None else EXPIRY_BYTES
         row_bytes = 0 if db.indexes is None else db.indexes.cost_of(key)
-        return key_cost(key) + db.table.cost_at(key) + self.extra_key_bytes + expiry_bytes + row_bytes
+        return key_cost(key) + db.table.cost_at(key) + expiry_bytes + row_bytes

@@ -7,16 +7,18 @@ It is built incrementally by a sample sort: list the keys, choose some as bounds
 the partitions between the bounds, sort each partition into blocks, and apply the changes made in the meantime. That
 is much faster than inserting the keys one by one.
 
+A node without room for the index finds each page by a ``RangePass`` over all keys instead.
+
 Guarantees: a complete index has each stored key exactly once.
-Leaves to the caller: dropping an index that has long been unused (dispatch/slicing/key_orders), and freeing it
-incrementally (keyspace/lazy_free).
+Leaves to the caller: its memory (keyspace/read_caches), dropping an index that has long been unused
+(dispatch/slicing/key_orders), and freeing it incrementally (keyspace/lazy_free).
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvservice.keyspace.key_table import PLACES, KeyTable
 from kvservice.structures.sorted_keys import (
@@ -25,6 +27,7 @@ from kvservice.structures.sorted_keys import (
     Block,
     SortedKeys,
     UnsortedKeys,
+    copied_bytes,
     packed,
     unpacked,
 )
@@ -38,6 +41,20 @@ KEYS_LISTED: Final = 512
 """About so many keys are listed in one step."""
 SAMPLES_PER_PARTITION: Final = 2
 """With this many samples, a partition rarely gets five times as many keys as the others."""
+MEASURED_KEYS: Final = 128
+"""The size of an index is estimated from so many keys, in about 0.2 ms."""
+LATE_KEY_BYTES: Final = 80
+"""What a key that changes during the build takes until the end, beyond its text."""
+SPARE_KEYS: Final = 256
+"""A pass keeps so many keys beyond the page, to take the place of those that are deleted before it ends."""
+
+
+def order_bytes(table: KeyTable, late_count: int = 0) -> int:
+    """Estimate the size of the index of a table, with that of so many changes during its build."""
+    sample = [table.key_at(rank) for rank in range(0, len(table), len(table) // MEASURED_KEYS + 1)]
+    # Long and short keys tend to lie in different blocks, so their average says nothing about what is copied.
+    text_bytes = sum([copied_bytes([key]) for key in sample]) // max(1, len(sample))
+    return (BYTES_PER_KEY + text_bytes) * len(table) + (LATE_KEY_BYTES + text_bytes) * late_count
 
 
 class KeyOrder(SortedKeys):
@@ -86,6 +103,11 @@ class KeyOrderBuilder:
         """Keys inserted or removed since the build began, and whether each exists now."""
         self._is_sorted = False
         """Whether all partitions are sorted, so that only ``_late`` remains to be applied."""
+
+    @property
+    def late_count(self) -> int:
+        """How many changes wait for the end of the build."""
+        return len(self._late)
 
     def add(self, key: bytes) -> None:
         """Record an inserted key."""
@@ -170,3 +192,60 @@ class KeyOrderBuilder:
         for key in keys:
             partitions[-1 - bisect_right(bounds, key)].append(key)
         return len(keys)
+
+
+class PageQuery(NamedTuple):
+    """Asks for the first ``count_max`` stored keys of [first, end), or for the last. An end of None is unbounded."""
+
+    first: bytes
+    end: bytes | None
+    count_max: int
+    reverse: bool
+
+
+class RangePass:
+    """Finds the keys of one page without an index: it reads all keys in steps, and keeps only the best.
+
+    The result is that of the moment at which the pass ends, if ``note`` was called for every key that was inserted
+    since it began.
+    """
+
+    def __init__(self, table: KeyTable, query: PageQuery) -> None:
+        self.table = table
+        self.query = query
+        self._place = 0
+        """Where the pass goes on."""
+        self._first, self._end = query.first, query.end
+        """The part of the range that can still contribute."""
+        self._kept: set[bytes] = set()
+        self._noted: set[bytes] = set()
+        self.last: bytes | None = None
+        """Keys of the range beyond this one were discarded. None if there are none."""
+
+    def note(self, key: bytes) -> None:
+        """Record a key that may be about to be inserted."""
+        if self._first <= key and (self._end is None or key < self._end):
+            self._noted.add(key)
+
+    def go_on(self, budget_keys: int) -> bool:
+        """Read about ``budget_keys`` keys; return whether the pass has ended."""
+        table, first, end = self.table, self._first, self._end
+        start, self._place = self._place, table.advance(self._place, PLACES, budget_keys)
+        keys = table.keys_in(start, self._place)
+        keys += [key for key in self._noted if key in table]
+        self._noted.clear()
+        self._kept.update([key for key in keys if first <= key and (end is None or key < end)])
+        kept_max = self.query.count_max + SPARE_KEYS
+        if len(self._kept) > 2 * kept_max:
+            best = sorted(self._kept, reverse=self.query.reverse)[:kept_max]
+            self._kept, self.last = set(best), best[-1]
+            if self.query.reverse:
+                self._first = best[-1]
+            else:
+                self._end = best[-1] + b"\0"
+        return self._place == PLACES
+
+    def found(self) -> list[bytes]:
+        """Return the keys of an ended pass in the order of the query. After many deletions they end at ``last``."""
+        stored = [key for key in self._kept if key in self.table]
+        return sorted(stored, reverse=self.query.reverse)[: self.query.count_max]

@@ -169,7 +169,14 @@ def new_raft(
     )
 
 
-async def replay(node: Node, scheduler: Scheduler = EVENT_LOOP) -> None:
+def fit_caches(machine: Machine) -> None:
+    """Drop and free the caches that no longer fit. The duties that do this begin only after the replay."""
+    if machine.context.index_limits.caches.fit():
+        while free_slice(machine.databases, FREED_KEYS):
+            pass
+
+
+async def replay(node: Node, scheduler: Scheduler = EVENT_LOOP, after_slice: Callable[[], None] = lambda: None) -> None:
     """Apply the log entries after the snapshot, as far as they are known to be committed.
 
     On a sole voter that is the whole log, and this returns once the node is leader and has applied it. A sole voter in
@@ -183,6 +190,7 @@ async def replay(node: Node, scheduler: Scheduler = EVENT_LOOP) -> None:
     while not node.is_replayed or (raft.is_sole_voter and not raft.is_quarantined and not node.reads_at_once):
         deadline = scheduler.now() + SLICE_SECONDS
         node.replay_some(lambda: scheduler.now() > deadline)  # noqa: B023 - called before the loop goes on
+        after_slice()
         now = scheduler.now()
         if now - shown > PROGRESS_SECONDS:
             shown = now

@@ -35,6 +35,8 @@ def _was_reported(db: Database, key: bytes) -> bool:
             return True
     old = db.peek(key)
     if old is None:
-        return db.order is not None or not 0 < db.table.count_in_slot(slot_of(key)) < _SMALL_SLOT_KEYS
+        # Those releases had a sorted index once the log had asked for one. This node may have no room for it.
+        is_ordered = db.order is not None or db.range_logged_ms > 0
+        return is_ordered or not 0 < db.table.count_in_slot(slot_of(key)) < _SMALL_SLOT_KEYS
     has_expired = db.peek(key, db.clock.stamp_ms) is None
     return type(old) not in (bytes, int, bytearray) or (has_expired and db.notifications is not None)

@@ -18,7 +18,7 @@ from kvservice.keyspace.database import Database
 def removes_ranges_by_what_a_node_still_stores() -> Iterator[None]:
     """Keys whose deadline has passed count where the node has not dropped them yet."""
 
-    def first_stored(db: Database, first: bytes, end: bytes | None, count: int) -> list[bytes]:
+    def first_stored(_caches: object, db: Database, first: bytes, end: bytes | None, count: int) -> list[bytes]:
         return sorted(key for key in db.table if first <= key and (end is None or key < end))[:count]
 
     with patch.object(key_ranges, "first_live", first_stored):

@@ -326,7 +326,7 @@ def restore(ctx: Context, args: Args) -> Reply:
 def _restore_lru_and_lfu(ctx: Context, key: bytes, options: RestoreOptions) -> None:
     # LRU and LFU data is local to this node and not replicated (keyspace/access).
     now_ms = ctx.clock.now_ms
-    access = ctx.db.access if options.idle_seconds is None else ctx.db.track_use(now_ms)
+    access = ctx.db.access if options.idle_seconds is None else ctx.index_limits.caches.access_of(ctx.db, now_ms)
     if access is not None:
         access.set_idle(key, (options.idle_seconds or 0) * 1000, now_ms)
         access.set_frequency(key, LFU_START if options.counter is None else options.counter, now_ms)

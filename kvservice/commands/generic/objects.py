@@ -2,7 +2,8 @@
 
 Guarantees: ENCODING and REFCOUNT answer as Redis 7.2 does after the same commands. IDLETIME and FREQ report what this
 node has seen since it started tracking accesses, so IDLETIME is a lower bound. If no eviction policy tracks accesses,
-the first IDLETIME starts the tracking, and an hour without another one stops it (keyspace/access).
+the first IDLETIME starts the tracking, and an hour without another one stops it (keyspace/access). It is refused
+if the node has no room for that (keyspace/read_caches).
 Reference: the Redis command pages of OBJECT.
 """
 
@@ -11,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.errors import RequestError
+from kvservice.errors import OutOfMemory, RequestError
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import Reply
@@ -27,6 +28,10 @@ ADJUSTS: Final = (
 )
 NOT_LFU: Final = f"An LFU maxmemory policy is not selected, access frequency not tracked. {ADJUSTS}"
 IS_LFU: Final = f"An LFU maxmemory policy is selected, idle time not tracked. {ADJUSTS}"
+NO_ROOM: Final = (
+    "this node has too little memory to track idle times; give it more (process_memory_max), or choose an LRU "
+    "maxmemory-policy, which tracks them within maxmemory"
+)
 HELP_LINES: Final = """
 ENCODING <key>
     Name the inner form of the value.
@@ -92,7 +97,9 @@ def idle_seconds(ctx: Context, args: Args) -> Reply:
     if _read(ctx, args[2]) is None:
         return None
     now_ms = ctx.clock.now_ms
-    access = db.track_use(now_ms)
+    access = ctx.index_limits.caches.access_of(db, now_ms)
+    if access is None:
+        raise OutOfMemory(NO_ROOM)
     if access.lfu:
         raise RequestError(IS_LFU)
     access.asked_ms = now_ms

@@ -3,8 +3,8 @@
 A range is two keys: its inclusive start and its exclusive end, which is empty for an open range::
 
     REDAN.RANGE <first> <end> <count> <KEYS | VALUES> <UP | DOWN>
-    REDAN.INORDER <first> <end>                                in the log: every node starts sorting its keys
-    REDAN.ORDERED <first> <end>                                answers once the keys are sorted
+    REDAN.INORDER <first> <end>                                in the log: every node with room sorts its keys
+    REDAN.ORDERED <first> <end>                                answers once this node has done so
     REDAN.DELETERANGE <first> <end> <count, or 0 for all>      in the log
 
 REDAN.RANGE answers the key to continue after (nil at the end), then type, key and value of each key. A value is nil if
@@ -12,7 +12,8 @@ it is not a string or was not requested, and 0 if it is too long for a page.
 
 Guarantees: REDAN.DELETERANGE removes the same keys on every node, whether or not the node has sorted its keys: those
 that are unexpired at the entry's timestamp. Expired keys are not counted.
-Leaves to the caller: delaying a REDAN.RANGE until the keys are sorted (dispatch/slicing/key_orders).
+Leaves to the caller: delaying a REDAN.RANGE until the keys are sorted or, on a node without room for that, until a
+pass over all keys has found its page (dispatch/slicing/key_orders).
 """
 
 from __future__ import annotations
@@ -26,7 +27,9 @@ from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.generic.keys import remove_keys
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.pausing import paced, pieces
+from kvservice.keyspace.key_order import PageQuery, RangePass
+from kvservice.keyspace.pausing import paced, pause, pieces
+from kvservice.keyspace.read_caches import ReadCaches
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.auditing import Audit
@@ -77,24 +80,40 @@ def prefix_end(prefix: bytes) -> bytes | None:
     return head[:-1] + bytes([head[-1] + 1]) if head else None
 
 
+def query_of(args: Args) -> PageQuery:
+    """Return the keys that a REDAN.RANGE needs: its page, and one more to tell whether the range goes on."""
+    return PageQuery(args[1], args[2] or None, min(int(args[3]), PAGE_KEYS_MAX) + 1, args[5] != UP)
+
+
+def _find_page(caches: ReadCaches, db: Database, query: PageQuery) -> tuple[list[bytes], bytes | None]:
+    """Return the stored keys for a query, and the key to continue after if they are too few but the range goes on."""
+    scan = caches.finished_pass
+    if scan is None or scan.table is not db.table or scan.query != query:
+        if (order := caches.order_of(db, ALL)) is not None:
+            return (order.from_last if query.reverse else order.from_first)(*query[:3]), None
+        scan = RangePass(db.table, query)
+        while not scan.go_on(AT_ONCE_KEYS + 1):
+            pause()
+    else:
+        # The reply may make the client send the same query again at once, after a write.
+        caches.finished_pass = None
+    return scan.found(), scan.last
+
+
 @command.internal(
     RANGE, 6, "readonly", counts_as=b"SCAN", needs_order=True, checked_as=CheckedAs("get", KEY_RANGE),
     slot_keys=of_range,
 )  # fmt: skip
 def read_range(context: Context, args: Args) -> Reply:
     """Return a page of keys."""
-    _, first, end, count, what, direction = args
-    db = context.db
-    order = db.in_order(ALL)
-    assert order is not None
-    some = order.from_first if direction == UP else order.from_last
-    wanted = min(int(count), PAGE_KEYS_MAX)
-    found = some(first, end or None, wanted + 1)
-    page: list[Reply] = [None]
+    db, query = context.db, query_of(args)
+    wanted = query.count_max - 1
+    found, last = _find_page(context.index_limits.caches, db, query)
+    page: list[Reply] = [last]
     size = 0
     if len(found) > wanted:
         page[0] = found[wanted - 1]
-    get, has_values = db.get, what == VALUES
+    get, has_values = db.get, args[4] == VALUES
     for key in found[:wanted]:
         value = get(key)
         if value is None:
@@ -117,15 +136,15 @@ def read_range(context: Context, args: Args) -> Reply:
 
 @command.internal(IN_ORDER, 3, "write", checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range)
 def begin_order(context: Context, _args: Args) -> Reply:
-    """Make this node sort its keys, if it has not yet. It does so in the background (slicing/key_orders)."""
-    context.db.in_order()
+    """Make this node sort its keys, if it has room. It does so in the background (slicing/key_orders)."""
+    context.index_limits.caches.order_of(context.db)
     context.db.range_logged_ms = context.clock.stamp_ms
     return OK
 
 
 @command.internal(ORDERED, 3, "readonly", needs_order=True, checked_as=CheckedAs("del", KEY_RANGE), slot_keys=of_range)
 def confirm_ordered(_context: Context, _args: Args) -> Reply:
-    """Return OK. Dispatch runs this only when the keys are sorted, or are few enough to sort at once."""
+    """Return OK. Dispatch runs this only when the node is not sorting its keys, or has only few."""
     return OK
 
 
@@ -141,20 +160,21 @@ def confirm_ordered(_context: Context, _args: Args) -> Reply:
 def delete_range(context: Context, args: Args) -> Reply:
     """Remove the first keys of a range, or all of them, and return their number."""
     db, count = context.db, int(args[3])
-    keys = first_live(db, args[1], args[2] or None, count or DELETED_MAX + 1)
+    db.range_logged_ms = context.clock.stamp_ms
+    keys = first_live(context.index_limits.caches, db, args[1], args[2] or None, count or DELETED_MAX + 1)
     if not count and len(keys) > DELETED_MAX:
         raise RangeTooLong
     with db.deleting_range(keys):
         return remove_keys(context, [DELETE_RANGE, *keys])
 
 
-def first_live(db: Database, first: bytes, end: bytes | None, count: int) -> list[bytes]:
+def first_live(caches: ReadCaches, db: Database, first: bytes, end: bytes | None, count: int) -> list[bytes]:
     """Return the first ``count`` unexpired keys of a range, sorted. For use while an entry is applied."""
-    order = db.in_order(ALL if db.key_count <= AT_ONCE_KEYS else 0)
-    for piece in pieces(range(db.key_count // ORDERED_SHARE)) if order is None else ():
+    order = caches.order_of(db, ALL if db.key_count <= AT_ONCE_KEYS else 0)
+    for piece in pieces(range(db.key_count // ORDERED_SHARE)) if order is None and db.order is not None else ():
         order = db.in_order(len(piece))
     if order is None:
-        # The index is not ready, and the entry cannot wait for it: a full scan finds the same keys.
+        # There is no room for the index, or it is not ready and the entry cannot wait: a scan finds the same keys.
         inside = ([key for key in keys if first <= key and (end is None or key < end)] for keys in paced(db.batches()))
         return nsmallest(count, chain.from_iterable(map(db.live_among, inside)))
     live: list[bytes] = []

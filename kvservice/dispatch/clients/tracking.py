@@ -6,6 +6,8 @@ client has replies outstanding, it stays in the table, because those replies may
 
 The keys of a script are known only when it has run on the leader, and are added then (dispatch/scripts/reads).
 
+The table has a share of the node's memory budget, besides its limit of keys. The oldest keys make room.
+
 Clients in broadcast mode get invalidations for all keys with a prefix, and their reads are not recorded.
 
 Guarantees: an invalidation is sent after the reply to the write that caused it, and after all replies that the client
@@ -34,6 +36,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.listeners import Interest
 from kvservice.node.commands.tracking import caching_mode
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.name_indexes import PrefixIndex
 from kvservice.protocol.reply import PushReply, Reply
@@ -48,6 +51,9 @@ EVICTED_KEYS_MAX: Final = 2000
 EVICTED_SHARE: Final = 1000
 """A full table loses one key in so many at once. Finding the first key of a dict means passing all the entries that
 were deleted before it, which takes too long to do for each read."""
+KEY_BYTES: Final = 280
+READER_BYTES: Final = 40
+"""What the table takes for a key without its text, and for each session that has read it."""
 OWED_BYTES_MAX: Final = 1024 * 1024
 """If more than this is queued for a client that waits for a reply, it is told to flush its whole cache instead."""
 HOLDS_FOR_REPLIES: Final = frozenset({Hold.CALLS, Hold.REPLY, Hold.REROUTING})
@@ -66,8 +72,10 @@ class Tracking:
         holds: Holds,
         connected: Mapping[int, Session],
         call_soon: Callable[[Callable[[], None]], object],
+        budget: MemoryBudget,
     ) -> None:
         self._runner = runner
+        self._budget = budget
         self._machine = runner.machine
         self._holds = holds
         self._connected = connected
@@ -78,6 +86,8 @@ class Tracking:
         """The sessions that have read each key, in any database."""
         self._pairs = 0
         """The sum of the sizes of the dicts in ``_readers``."""
+        self._text_bytes = 0
+        """The sum of the lengths of its keys."""
         self._overdraft = 0
         """By how many keys the table may exceed its limit, because the last eviction could not remove them."""
         self._keys_max = maxsize
@@ -124,8 +134,14 @@ class Tracking:
     def set_limit(self, keys_max: int) -> None:
         """Set the size of the table; 0 for no limit. The oldest keys are invalidated to make room."""
         self._keys_max = keys_max or maxsize
-        if len(self._readers) > self._keys_max:
+        if len(self._readers) > self._keys_allowed():
             self._evict()
+
+    def _keys_allowed(self) -> int:
+        """Return how many keys of their present average size the table may have. Hot path."""
+        count, bytes_max = len(self._readers), self._budget.cache_bytes_max
+        size_bytes = KEY_BYTES * count + READER_BYTES * self._pairs + self._text_bytes
+        return self._keys_max if size_bytes <= bytes_max else min(self._keys_max, count * bytes_max // size_bytes)
 
     def counts(self) -> tuple[int, int, int]:
         """Return the numbers of tracked keys, of (key, client) pairs, and of prefixes."""
@@ -213,22 +229,25 @@ class Tracking:
                 for key in keys:
                     if session not in readers.get(key, ()):
                         self._add_reader(bytes(key), session)
-        if len(self._readers) > self._keys_max + self._overdraft:
+        if len(self._readers) > self._keys_allowed() + self._overdraft:
             self._evict()
 
     def _add_reader(self, key: bytes, session: Session) -> None:
         readers = self._readers.setdefault(key, {})
+        if not readers:
+            self._text_bytes += len(key)
         self._pairs += session not in readers
         readers[session] = None
 
     def _clear_readers(self) -> None:
         self._readers.clear()
-        self._pairs = self._overdraft = 0
+        self._pairs = self._text_bytes = self._overdraft = 0
 
     def _evict(self) -> None:
         """Invalidate the oldest keys."""
         before = len(self._readers)
-        wanted = self._keys_max - self._keys_max // EVICTED_SHARE
+        allowed = self._keys_allowed()
+        wanted = allowed - allowed // EVICTED_SHARE
         # A key stays in the table while its reader has replies outstanding, so a loop until there is room may not end.
         for key in [*islice(self._readers, min(max(0, before - wanted), EVICTED_KEYS_MAX))]:
             self._invalidate_readers(key)
@@ -258,7 +277,7 @@ class Tracking:
             self._invalidate(session, key)
         for key in reads.current:
             self._add_reader(key, session)
-        if len(self._readers) > self._keys_max + self._overdraft:
+        if len(self._readers) > self._keys_allowed() + self._overdraft:
             self._evict()
 
     # -- what happens to keys -----------------------------------------------------------------------------------------
@@ -321,6 +340,7 @@ class Tracking:
     def _invalidate_readers(self, key: bytes) -> None:
         readers = self._readers.pop(key)
         self._pairs -= len(readers)
+        self._text_bytes -= len(key)
         for session in readers:
             mode = session.tracking
             if mode is None or mode.is_broadcast:

@@ -129,13 +129,12 @@ class MemoryLimit:
         this_node.on_config_changed.append(self.config_changed)
 
     def refresh(self) -> None:
-        """Update the overhead of the tables, the statistics, and whether key accesses are recorded."""
-        memory = self._machine.memory
-        memory.refresh()
-        self._overhead_bytes, self._evictor.extra_key_bytes = memory.overhead_bytes, memory.extra_key_bytes
+        """Update the tables and their overhead, the statistics, and whether key accesses are recorded."""
+        self._evictor.tidy(self._now_ms())
+        self._machine.context.index_limits.caches.fit()
+        self._overhead_bytes = self._machine.memory.overhead_bytes
         self._count_time_above()
         self._judge_room()
-        self._evictor.drop_unasked(self._now_ms())
         self._runner.touch = self._touch if self._evictor.is_tracking else None
 
     def _judge_room(self) -> None:

@@ -15,6 +15,7 @@ from typing import Any
 
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.memory import MemoryMeter
+from kvservice.keyspace.read_caches import ReadCaches
 from kvservice.keyspace.values import compact
 from kvservice.structures import Collection, Hash, List, Set, SortedSet
 
@@ -169,8 +170,7 @@ def main() -> None:
     for number in range(count):
         fill(databases[0], number)
     gc.collect()
-    meter.refresh()
-    sys.stdout.write(f"{meter.used_bytes} {resident_bytes() - before}\n")
+    sys.stdout.write(f"{meter.used_bytes + ReadCaches(databases).used_bytes} {resident_bytes() - before}\n")
 
 
 if __name__ == "__main__":

@@ -241,9 +241,9 @@ def test_object_idletime_enables_access_tracking_for_one_hour(ours: InProcess) -
     evictor.touch(0, [b"a"], ours.clock.now_ms)
     ours.pass_ms(2_000)
     assert ours.say("OBJECT IDLETIME a") == 2
-    evictor.drop_unasked(ours.clock.now_ms + 3_600_000)
+    evictor.tidy(ours.clock.now_ms + 3_600_000)
     tracking.append(evictor.is_tracking)
-    evictor.drop_unasked(ours.clock.now_ms + 3_600_001)
+    evictor.tidy(ours.clock.now_ms + 3_600_001)
     tracking.append(evictor.is_tracking)
     assert tracking == [False, True, True, False]
 

@@ -14,7 +14,7 @@ from kvservice.keyspace.database import Database
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.key_order import PARTITION_KEYS, KeyOrder, KeyOrderBuilder
 from kvservice.keyspace.lazy_free import free_slice, has_pending_frees
-from kvservice.keyspace.memory import MemoryMeter
+from kvservice.keyspace.read_caches import ReadCaches
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.table import Args
@@ -149,7 +149,7 @@ def test_range_lookup_finds_same_keys_with_and_without_sorted_key_index(
     one.in_order(1_000_000)
     for count in (1, 3, 100, 10_000):
         first, end = b"%d" % rng.randrange(5_000), rng.choice([None, b"%d" % rng.randrange(5_000)])
-        assert first_live(one, first, end, count) == first_live(other, first, end, count)
+        assert first_live(ReadCaches(), one, first, end, count) == first_live(ReadCaches(), other, first, end, count)
         assert isinstance(other.order, KeyOrderBuilder)
 
 
@@ -179,13 +179,3 @@ def test_sorted_key_index_takes_less_memory_than_the_keys_also_while_it_is_built
         tracemalloc.stop()
     assert peak_bytes < 30 * db.key_count < db.bytes_used
     check(db)
-
-
-def test_sorted_key_index_is_counted_in_used_memory() -> None:
-    machine = FakeNode().machine
-    db = machine.databases[0]
-    for number in range(10_000):
-        db.set(b"%d" % number, 1)
-    before = MemoryMeter(machine.databases).used_bytes
-    db.in_order(1_000_000)
-    assert MemoryMeter(machine.databases).used_bytes == before + 9 * 10_000

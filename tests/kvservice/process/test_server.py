@@ -127,12 +127,12 @@ async def test_snapshot_received_during_log_replay_gives_loading_errors_until_lo
     loaded = asyncio.Event()
     replay, load_file = recovery.replay, recovery.load_file
 
-    async def replay_and_receive(driver: Node, scheduler: Scheduler) -> None:
+    async def replay_and_receive(driver: Node, scheduler: Scheduler, after_slice) -> None:
         shutil.copy(snapshot.path, tmp_path / "killed" / "snapshots")
         members = Configuration((again.config.name, "leader"))
         received = InstallSnapshot(driver.term + 1, snapshot.last_index, snapshot.last_term, members)
         driver.snapshot_received("leader", received)
-        await replay(driver, scheduler)
+        await replay(driver, scheduler, after_slice)
 
     async def load_late(path: Path, disk: Disk, machine: Machine, scheduler: Scheduler) -> SnapshotMeta:
         if path.name == snapshot.path.name:
