@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from itertools import cycle
 from math import inf
 
 import pytest
@@ -14,6 +15,7 @@ from kvservice.commands.internal import key_ranges
 from kvservice.dispatch.execution import lag
 from kvservice.dispatch.slicing import key_orders
 from kvservice.dispatch.slicing.long_entries import LongEntries
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.environment import DRIFT
 from kvservice.simulation.lockers import register_of
@@ -139,6 +141,21 @@ def test_reading_and_deleting_range_of_keys_is_atomic_with_and_without_sorted_in
     world = World(7, RANGES)
     readers = [client for client in world.clients if isinstance(client, RangeClient)]
     run_until(world, 15, lambda: sum(reader.ranges_read for reader in readers) > 20)
+
+
+@pytest.mark.slow
+def test_reading_and_deleting_range_of_keys_is_atomic_while_nodes_gain_and_lose_room_for_sorted_index(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(key_ranges, "AT_ONCE_KEYS", 0)
+    monkeypatch.setattr(key_orders, "AT_ONCE_KEYS", 0)
+    monkeypatch.setattr(key_orders, "ORDERED_SHARE", 0)  # a pass reads one bucket in each step
+    rooms, passes = cycle([0] * 10 + [1 << 30]), []
+    monkeypatch.setattr(MemoryBudget, "cache_room", lambda *_sizes: next(rooms))
+    monkeypatch.setattr(key_orders, "query_of", lambda args: passes.append(args) or key_ranges.query_of(args))
+    world = World(7, RANGES)
+    readers = [client for client in world.clients if isinstance(client, RangeClient)]
+    run_until(world, 30, lambda: min(len(passes), sum(reader.ranges_read for reader in readers)) > 20)
 
 
 @pytest.mark.slow

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from kvservice.node.commands.registry import TABLE
+from kvservice.node.memory_budget import MemoryBudget
 from kvservice.process.server import Server, _crash_point, run
 from kvservice.settings.config import Config
 from kvservice.snapshots import replay as recovery
@@ -24,6 +26,7 @@ from tests.harness.async_waiting import until
 from tests.harness.local_server import LocalServer
 
 HOUR_MS = 3_600_000
+DUMP = TABLE.by_name[b"DUMP"]
 
 
 class Clocks:
@@ -109,6 +112,30 @@ async def test_readiness_reports_loading_and_draining_as_reasons(tmp_path: Path)
     writer.close()
     assert ("loading",) in seen
     assert () in seen
+
+
+async def test_cache_that_outgrows_its_room_is_dropped_before_the_log_replay_ends(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = LocalServer(tmp_path / "data")
+    await said(node, "SET a 1")
+    dump = "".join(f"\\x{byte:02x}" for byte in node.server.machine.execute(0, DUMP, [[b"DUMP", b"a"]])[0])
+    assert await said(node, f'RESTORE b 0 "{dump}" IDLETIME 9', "SET c 1") == [b"+OK", b"+OK"]
+    shutil.copytree(tmp_path / "data", tmp_path / "killed")
+    assert await node.stopped() == 0
+
+    rooms, tables, replay = iter([1 << 20]), [], recovery.replay
+    monkeypatch.setattr(MemoryBudget, "cache_room", lambda *_sizes: next(rooms, 0))
+
+    async def replay_and_look(*arguments: object) -> None:
+        await replay(*arguments)
+        tables.append(again.server.machine.databases[0].access)
+
+    monkeypatch.setattr(recovery, "replay", replay_and_look)
+    again = LocalServer(tmp_path / "killed")
+    assert await said(again, "GET c") == [b"1"]
+    assert (tables, next(rooms, None)) == ([None], None)
+    assert await again.stopped() == 0
 
 
 async def test_snapshot_received_during_log_replay_gives_loading_errors_until_loaded(
