@@ -16,10 +16,12 @@ from kvservice.commands.internal.key_ranges import (
     IN_ORDER,
     KEYS,
     ORDERED,
+    ORDERED_SHARE,
     RANGE,
     UP,
     VALUES,
 )
+from kvservice.dispatch.slicing.key_orders import SLICE_KEYS
 from kvservice.keyspace.key_order import KeyOrder
 from kvservice.keyspace.lazy_free import has_pending_frees
 from kvservice.node import memory_budget
@@ -208,7 +210,7 @@ def test_range_without_sorted_index_begins_again_if_its_database_is_swapped():
     peer = ask(node, *PAGE)
     node.fire_timers()
     assert ask(node, b"SWAPDB", b"0", b"1").taken() == [OK]
-    finish(node)
+    assert finish(node) >= COUNT // (SLICE_KEYS * ORDERED_SHARE) + 1, "the whole of the new pass runs in slices"
     assert peer.taken()[0][2::3] == [b"other:%05d" % number for number in range(10)]
 
 
