@@ -105,6 +105,7 @@ class Parts:
         # What INFO, CLIENT, CONFIG and the other commands about the node see.
         self.this_node = replica.this_node
         self.this_node.shutdown = platform.shutdown
+        self.this_node.budget.read_resident_bytes = platform.resident_bytes
         # Takes the commands of all sessions.
         self.connections = replica.connections
         EarlierSubscribers(machine, self.this_node, replica.timers)
@@ -154,7 +155,6 @@ class Parts:
         switches.check()
         pubsub.reserved.update(dict.fromkeys(REDIRECTING_CHANNELS, node.config.sentinel_master_name.encode()))
         replica.status.on_leader_change.append(switches.check)
-        node.budget.read_resident_bytes = platform.resident_bytes
         self.memory_watch = MemoryWatch(node.budget, node.buffers, self.machine, platform.monotonic)
         """The owner ticks it even while an entry is paused, because that is when the process grows most."""
         replica.runner.long_entries.must_wait = self.memory_watch.delays_entry

@@ -157,7 +157,9 @@ NO_OWN_DUTIES = OwnDuties(**dict.fromkeys(OwnDuties._fields))
 class LoneParts(Parts):
     """The parts of a node that has no process of its own, and no transport to other nodes."""
 
-    def __init__(self, config, soon, after, now=monotonic, wall_clock_ms=lambda: time_ns() // 1_000_000):
+    def __init__(
+        self, config, soon, after, now=monotonic, wall_clock_ms=lambda: time_ns() // 1_000_000, resident_bytes=lambda: 0
+    ):
         self.config = config
         platform = Platform(
             soon=soon,
@@ -166,7 +168,7 @@ class LoneParts(Parts):
             wall_clock_ms=wall_clock_ms,
             random=random.Random(0).random,
             incarnation=0,
-            resident_bytes=lambda: 0,
+            resident_bytes=resident_bytes,
             shutdown=lambda: None,
             on_failed_command=lambda _spec, _error: None,
             on_failed_duty=raise_again,

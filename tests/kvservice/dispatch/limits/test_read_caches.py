@@ -25,13 +25,15 @@ from kvservice.dispatch.slicing.key_orders import SLICE_KEYS
 from kvservice.keyspace.key_order import KeyOrder
 from kvservice.keyspace.lazy_free import has_pending_frees
 from kvservice.node import memory_budget
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.tracking_mode import TrackingMode
+from kvservice.settings.config import Config
 from kvservice.snapshots import replay as recovery
 from kvservice.state_machine.released_sets import _was_reported
 from tests.kvservice.dispatch.clients.test_tracking import invalidation
 from tests.kvservice.dispatch.slicing.test_key_orders import ask, finish
-from tests.kvservice.fake_node import FakeNode
+from tests.kvservice.fake_node import FakeNode, LoneParts
 
 COUNT = AT_ONCE_KEYS + 1_000
 INDEX_BYTES = 53 * COUNT
@@ -112,7 +114,7 @@ def test_caches_are_dropped_and_not_begun_while_the_memory_of_the_process_is_sho
     db, budget = node.machine.databases[0], node.this_node.budget
     answer(node, *PAGE)
     assert answer(node, b"OBJECT", b"IDLETIME", name(0)) == 0
-    budget.resident_bytes = budget.short_bytes + 1
+    budget.read_resident_bytes = lambda: budget.short_bytes + 1
     tick(node)
     assert db.order is None
     assert db.access is not None, "the index has made enough room"
@@ -124,7 +126,7 @@ def test_caches_are_dropped_and_not_begun_while_the_memory_of_the_process_is_sho
 def test_small_caches_are_kept_in_a_process_whose_memory_is_always_short(monkeypatch):
     monkeypatch.setattr(memory_budget, "CACHE_BYTES_MIN", INDEX_BYTES * 2)
     node = filled()
-    node.this_node.budget.resident_bytes = 2 * node.this_node.budget.short_bytes
+    node.this_node.budget.read_resident_bytes = lambda: 1 << 60
     answer(node, *PAGE)
     tick(node)
     assert isinstance(node.machine.databases[0].order, KeyOrder)
@@ -208,7 +210,8 @@ def test_range_without_sorted_index_begins_again_if_its_database_is_swapped():
     for number in range(COUNT):
         node.machine.databases[1].set(b"other:%05d" % number, b"v")
     peer = ask(node, *PAGE)
-    node.fire_timers()
+    for _ in range(3):
+        node.fire_timers()
     assert ask(node, b"SWAPDB", b"0", b"1").taken() == [OK]
     assert finish(node) >= COUNT // (SLICE_KEYS * ORDERED_SHARE) + 1, "the whole of the new pass runs in slices"
     assert peer.taken()[0][2::3] == [b"other:%05d" % number for number in range(10)]
@@ -256,6 +259,14 @@ def test_old_entries_report_new_strings_to_blocked_clients_whether_or_not_the_in
     assert _was_reported(db, key)
 
 
+def test_node_that_does_not_serve_yet_begins_no_index_if_its_process_has_no_room():
+    parts = LoneParts(Config(), list, list, resident_bytes=lambda: 1 << 60)
+    db = parts.machine.databases[0]
+    db.set(name(0), b"v")
+    assert parts.machine.execute(0, TABLE.find_any(IN_ORDER), [[IN_ORDER, b"", b""]]) == [OK]
+    assert db.order is None
+
+
 def test_sorted_index_that_outgrows_its_room_during_a_replay_is_dropped_and_freed():
     node = filled(share_bytes=2 * INDEX_BYTES)
     db = node.machine.databases[0]
@@ -294,7 +305,7 @@ def test_table_of_object_idletime_grows_with_the_keys_only_within_its_room():
 
 def test_table_of_the_eviction_policy_is_never_dropped_and_grows_with_the_keys_instead_of_with_a_read():
     node = FakeNode(maxmemory_policy="allkeys-lru", maxmemory=1 << 30)
-    node.this_node.budget.resident_bytes = 2 * node.this_node.budget.short_bytes
+    node.this_node.budget.read_resident_bytes = lambda: 1 << 60
     for number in range(COUNT):
         node.machine.databases[0].set(name(number), b"v")
     tick(node)
