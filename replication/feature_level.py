@@ -24,7 +24,8 @@ that applies entries or reads stored data may ask for a lower level.
    what one write answers or SORT stores. Text queries are ranked by default. A retry carries its age, and is refused if
    its request id may have been forgotten; long replies are dropped before their ids. RESTORE reads every RDB version.
    Only the leader has the keys of WATCH.
-9. The level of 0.8.0. No entry or table needs it yet.
+9. A blocking move is never undone, and waits for its client's node. Popped elements that are put back share the fate of
+   their key.
 """
 
 from typing import Final

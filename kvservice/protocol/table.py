@@ -121,7 +121,8 @@ class Blocking(NamedTuple):
     keys: Callable[[Args], Sequence[bytes]]
     """Returns the keys that the command blocks on."""
     give_back: Callable[[Any, Args, Reply], None] | None = None
-    """Puts back, in a Context, the elements taken for a client that has gone. None if the command takes nothing."""
+    """Puts back, in a Context, the elements taken for a client that has gone. None if the command takes nothing.
+    A move has it only for the entries below feature level 9."""
     waits: Callable[[Args], bool] | None = None
     """Returns whether these arguments ask for blocking, and raises nothing. None: the command always may block."""
     fixed: Callable[[Any, Args], Args] | None = None
@@ -131,6 +132,13 @@ class Blocking(NamedTuple):
     """Whether it also runs again, to return an error, if an entry deletes one of its keys or changes the key's type."""
     is_due: Callable[[Args], Callable[[object, int], bool] | None] | None = None
     """For arguments with which time alone can end the wait, returns a test of a key's value at a time in ms."""
+    is_move: bool = False
+    """Whether it takes one element of its one key, and stores it where other clients can see it."""
+
+    @property
+    def is_pop(self) -> bool:
+        """Whether its reply is a key and elements, which are put back if the reply cannot be delivered."""
+        return self.give_back is not None and not self.is_move
 
     def may_wait(self, args: Args) -> bool:
         """Return whether the command may block with these arguments."""

@@ -7,7 +7,7 @@ returns null.
 
 What a blocking command has popped is offered first, and sent only when the caller has accepted. If the link ends before
 that, no client can have got it, so it is put back. The offer is in the log, so that it is also put back if
-this node stops or dies.
+this node stops or dies. A woken move sends the same message, but runs only when the caller has accepted.
 
 Guarantees: a request is answered once. A command is refused with Moved, together with all
 others of its slot in the request, if this node's applied state lacks the slot. Nothing is held here. Replies that
@@ -90,6 +90,9 @@ class RelayedSession(CollectingSession[OnReplies]):
         super().__init__(ids.next_session_id(), request.address, "", 0.0)
         self.caller: Session | None = None
         """The client's session, if that is on this node."""
+        self.ask_caller: Callable[[], object] | None = None
+        """Sends an offer to the client's node, if that is another one."""
+        self.on_accepted: Callable[[], None] = lambda: None
         self.is_trusted = True
         self.db, self.protocol, self.is_stale = request.db, request.protocol, request.is_stale
         self.no_touch, self.skips_slow_log = request.no_touch, request.skips_slow_log
@@ -107,6 +110,14 @@ class RelayedSession(CollectingSession[OnReplies]):
         if self.caller is not None:
             return self.caller.author_of(None)
         return decode_author(self._authors, 0, self, self._timers.now())
+
+    def if_connected(self, then: Callable[[], None]) -> None:
+        """Ask the client's node. If the client has left, that node has said so before it accepts."""
+        if self.ask_caller is None:
+            then()
+        else:
+            self.on_accepted = then
+            self.ask_caller()
 
     def deliver(self, replies: list[Reply]) -> None:
         """Stop an ordered session at a temporary error."""
@@ -261,6 +272,7 @@ class Relayed:
         def begun(session: RelayedSession) -> None:
             caller.sessions[request.number] = session
             session.offers_pops = True
+            session.ask_caller = partial(link.send, messages.OFFER, messages.encode(request.number))
             session.relayed_over = caller.number
 
         self.run(request, answered, begun)
@@ -290,11 +302,14 @@ class Relayed:
 
     def _answer_or_offer(self, link: Link, request: Request, taken: dict[int, bytes], replies: list[Reply]) -> None:
         # A blocking command is alone in its request.
-        if len(replies) > 1 or not self._undelivered.has_popped(request.commands[0], replies[0]):
+        if len(replies) > 1 or not self._undelivered.has_taken(request.commands[0], replies[0]):
             # The replies share their values with the keyspace, whereas their encoding is a copy of each.
             room_bytes = min(self._this_node.budget.client_bytes_max, REPLY_BYTES_MAX) - link.queued_bytes
             if size_of(replies) > room_bytes:
                 replies = within(replies, room_bytes, room_bytes, TOO_LONG)
+            self._answer(link, request, taken, replies)
+            return
+        if not self._undelivered.has_popped(request.commands[0], replies[0]):
             self._answer(link, request, taken, replies)
             return
         caller = self._callers[link]
@@ -322,6 +337,8 @@ class Relayed:
         elif control.action is Action.ACCEPT:
             if (offered := caller.offered.pop(control.number, None)) is not None:
                 self._undelivered.send_offer(offered[2], partial(self._offer_decided, link, *offered[:2]))
+            elif control.number in caller.sessions:
+                caller.sessions[control.number].on_accepted()
         elif control.number in caller.sessions and control.action is Action.UNBLOCK:
             caller.sessions[control.number].unblock()
         elif control.number in caller.sessions:

@@ -50,6 +50,10 @@ class Server(Protocol):
 
     name: str
 
+    @property
+    def cluster_level(self) -> int:
+        """The feature level that the node has applied; 0 while it does not run."""
+
     def has_ended(self, incarnation: int) -> bool:
         """Return whether one of the host's processes has ended, or has been removed from the cluster."""
 

@@ -22,6 +22,7 @@ from kvservice.simulation.mixers import mixing_clients
 from kvservice.simulation.queues import check_queue, queue_clients, working_clients
 from kvservice.simulation.range_clients import range_clients
 from kvservice.simulation.retriers import retrying_clients
+from kvservice.simulation.safe_queues import check_safe_queues, safe_queue_clients
 from kvservice.simulation.stream_jobs import check_stream_jobs, stream_job_clients
 from kvservice.simulation.swappers import swapping_clients
 from kvservice.simulation.timeline import Timeline
@@ -54,6 +55,7 @@ def extra_clients(
         *mixing_clients(conditions.mixers, conditions.evicts, *of_run),
         *field_clients(conditions.field_clients, timeline, *of_run),
         *working_clients(conditions.workers, *of_run),
+        *safe_queue_clients(conditions.movers, *of_run),
         *document_clients(conditions.document_clients, *of_run),
     ]
 
@@ -62,3 +64,4 @@ def check_extras(clients: Sequence[Client], clock: VirtualClock, machine: Callab
     """Raise RuleBroken if the state stays wrong. Clients must not send new commands meanwhile."""
     for check in (check_fields, check_queue, check_stream, check_stream_jobs, check_locks, check_documents):
         check(clients, clock, machine)
+    check_safe_queues(clients, clock, machine)

@@ -30,6 +30,7 @@ from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.document_clients import DocumentClient
 from kvservice.simulation.queues import Pusher, Taker, Worker
+from kvservice.simulation.safe_queues import Canceller, JobPusher, Listener, Mover
 from kvservice.simulation.scripters import Scripter
 from kvservice.simulation.shared_connections import SharedConnection
 from kvservice.simulation.state import ENDLESS_NS, SimulatedState
@@ -44,6 +45,10 @@ RESP_CLIENTS: Final = (
     Taker,
     Worker,
     WaitingWorker,
+    JobPusher,
+    Mover,
+    Listener,
+    Canceller,
     SharedConnection,
     DocumentClient,
 )

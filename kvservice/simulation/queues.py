@@ -69,7 +69,7 @@ class Queue:
         lost = self.pushed - self.taken.keys() - set(left)
         if unexcused := {element: self.pops[element] for element in sorted(lost) if not self._is_excused(element)}:
             return f"lost are these elements, with the pops that took them: {unexcused}"
-        if left and machine.context.tables.of(BlockedClientTable).key_count:
+        if left and machine.context.tables.of(BlockedClientTable).is_awaited((db, self.key)):
             return f"clients wait, and there are {left}"
         return ""
 

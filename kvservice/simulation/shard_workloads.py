@@ -32,6 +32,7 @@ from kvservice.simulation.lockers import check_locks, locking_clients
 from kvservice.simulation.messages import CHANNEL, Publisher, Subscriber
 from kvservice.simulation.queues import PATIENCE_US, Pusher, Queue, Taker, check_queue
 from kvservice.simulation.rules import RuleBroken
+from kvservice.simulation.safe_queues import check_safe_queues, safe_queue_clients
 from kvservice.simulation.timeline import Timeline
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.slot_check import HOME_KEY
@@ -65,7 +66,7 @@ def with_workloads_by_seed(conditions: Conditions, seed: int) -> Conditions:
     """Add one workload whose clients block on keys, since its check counts all that do, one other, and documents."""
     blocking = [
         conditions._replace(takers=3, faults=TAKER_FAULTS, fault_mean_us=2_000_000),
-        conditions._replace(workers=2),
+        conditions._replace(workers=2, movers=2),
         conditions._replace(consumers=3),
         conditions._replace(stream_workers=3),
         conditions._replace(takers=3, faults=LOSSLESS_FAULTS, fault_mean_us=2_000_000),
@@ -89,6 +90,8 @@ def shard_workloads(conditions: Conditions, timeline: Timeline, of_run: OfRun) -
         yield ShardWorkload(_queue_clients(count, queue, of_run), (queues.KEY,), check_queue)
     if count := conditions.workers:
         yield ShardWorkload(queues.working_clients(count, *of_run), (queues.JOBS,), check_queue)
+    if count := conditions.movers:
+        yield ShardWorkload(safe_queue_clients(count, *of_run), (queues.JOBS,), check_safe_queues)
     if count := conditions.consumers:
         yield ShardWorkload(consumers.consumer_clients(count, *of_run), (consumers.KEY,), consumers.check_stream)
     if count := conditions.stream_workers:

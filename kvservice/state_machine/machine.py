@@ -87,7 +87,7 @@ class Machine:
         self.digests = StateDigests(self.databases, self.request_ids, self.tables, table.find_any)
         self.failures: list[tuple[CommandSpec, RedanError]] = []
         """Failed commands that are not counted in the statistics yet; whoever counts them clears the list."""
-        self.ready_keys = ReadyKeys(self.context, table, self.digests, self.failures)
+        self.ready_keys = ReadyKeys(self.context, table, self.digests, self.failures, lambda: self.term)
         self._followers: list[KeyWatches[Database]] = []
         """Node-local listeners for key changes."""
         self.on_replaced: Callable[[], None] = unconnected()

@@ -11,6 +11,7 @@ Layout: a sequence of frames, each an 8-byte length and a msgpack array. The seq
     script      a cached script that the target may lack
     unplaced    answers to request ids from before there were slots to record: only in a first parcel
     answers     answers to request ids of the slots
+    popped      from feature level 9 on: receipts for elements that may be put back (state_machine/tables/popped_keys)
     keys        a part of a slot, as in a snapshot (state_machine/snapshot)
 
 Guarantees: every node packs the same content, whichever expired keys it still has. Both directions pause. Packing
@@ -35,7 +36,9 @@ from kvservice.state_machine.behaviour_levels import RETRIES_HAVE_AGES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.snapshot import Part, SnapshotLoader
 from kvservice.state_machine.snapshot_values import CHUNK_BYTES, PLAIN, InPieces, Other, PieceReader, Plain, has_pieces
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.libraries import Libraries
+from kvservice.state_machine.tables.popped_keys import RECEIPT_MS
 from kvservice.state_machine.tables.registry import Record
 from kvservice.state_machine.tables.request_ids import Answer
 from kvservice.state_machine.tables.retries import RetryTable
@@ -83,6 +86,7 @@ def pack(
 def remove(context: Context, slots: Sequence[int], live: LiveKeys) -> None:
     """Remove what ``pack`` has packed. That empties the lists of ``live``, so that they are freed in pieces too."""
     context.request_ids.remove_slots(slots)
+    context.tables.of(BlockedClientTable).forget_origins({*slots})
     for db, _slot, keys in paced(live):
         for _ in paced(range(0, len(keys), PIECE)):
             for key in keys[-PIECE:]:
@@ -107,6 +111,7 @@ def _frames(
         unplaced = [answer for answer in context.request_ids.answers() if answer.slot == NO_SLOT]
         yield from (("unplaced", some) for some in pieces(unplaced))
     yield from (("answers", some) for some in pieces(context.request_ids.answers_of(slots)))
+    yield from (("popped", record) for record in tables.of(BlockedClientTable).receipts_for({*slots}))
     for db, slot, keys in live:
         yield from _frames_of_slot(db, slot, keys, tables.level)
 
@@ -190,6 +195,8 @@ def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> Non
         elif kind == "retried":
             for request_id, slot in fields[0]:
                 retries.note_retried(request_id, slot)
+        elif kind == "popped":
+            tables.of(BlockedClientTable).load_receipt(fields[0], context.clock.stamp_ms + RECEIPT_MS)
         elif kind == "script":
             tables.of(Scripts).load(fields[0])
         elif kind == "library" and is_new:

@@ -9,7 +9,7 @@ Leaves to the caller: reporting where commands and entries begin and end (state_
 
 from __future__ import annotations
 
-from collections.abc import MutableSequence
+from collections.abc import Callable, MutableSequence
 from typing import Any
 
 from kvservice.protocol.table import CommandTable
@@ -24,8 +24,15 @@ class ReadyKeys:
     """Serves the blocked clients of one machine."""
 
     def __init__(
-        self, context: Context, table: CommandTable, digests: StateDigests, failures: MutableSequence[Any]
+        self,
+        context: Context,
+        table: CommandTable,
+        digests: StateDigests,
+        failures: MutableSequence[Any],
+        term: Callable[[], int],
     ) -> None:
+        # term: returns the term of the entry that is being applied.
+        self._term = term
         self._failures = failures
         """``Machine.failures``. Errors of blocked clients are taken out, because each client's node counts them."""
         self._context = context
@@ -38,14 +45,21 @@ class ReadyKeys:
         self.waits = context.tables.of(BlockedClientTable)
         self.waits.on_use = self._attach_to_databases
         self.waits.is_order_shared = lambda: context.tables.level >= BLOCKED_CLIENTS_HAVE_ONE_ORDER
+        self.waits.may_block = self._is_alone
+
+    def _is_alone(self) -> bool:
+        """Return whether an entry is being applied, and no transaction or script is running."""
+        return self._context.applying and not self.depth and not self.waits.are_together
 
     def _attach_to_databases(self) -> None:
-        waits = self.waits if len(self.waits) else None
+        waits = self.waits if len(self.waits) or self.waits.popped.origins else None
         for database in self._context.databases:
             database.blocked_clients = waits
 
     def begin_entry(self, stamp_ms: int) -> None:
         """Unblock the clients whose timeout has passed."""
+        if self.waits.popped.receipts:
+            self.waits.popped.drop_old_receipts(stamp_ms)
         if self.waits.due_ms <= stamp_ms:
             self.waits.time_out(stamp_ms, self._context.request_ids, self._context.tables.of(ShardTable).slot_for)
 
@@ -64,9 +78,9 @@ class ReadyKeys:
 
         Only an entry serves them. A command that runs while the entry is paused, such as PING, sees its ready keys too.
         """
-        if self._context.applying and not self.depth and not self.waits.are_together:
+        if self._is_alone():
             self.is_serving = True
             failed = len(self._failures)
-            self._digests.answered(self.waits.serve(self._context, self._table.spec_for))
+            self._digests.answered(self.waits.serve(self._context, self._table.spec_for, self._term()))
             del self._failures[failed:]
             self.is_serving = False

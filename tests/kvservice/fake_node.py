@@ -49,12 +49,12 @@ class QueueNode:
         self.is_stopped = self.is_entry_waiting = False
         self.is_sole_voter = True
         self.now_ms = START_MS
-        self.bytes_pending = self.unsynced_bytes = 0
+        self.bytes_pending = self.unsynced_bytes = self.unsynced_entries = 0
         self.is_stalled = self.is_disk_hung = False
         self.reads_at_once = True
         self.applied_index = self.commit_index = self.piece_offset = 0
         self.is_replayed, self.has_inherited_entries = True, False
-        self.has_commit_of_term = True
+        self.has_commit_of_term, self.has_unapplied_configuration = True, False
         self.held_peers: list[str] = []
         self.lag_entries = self.commit_age_ms = 0
         self.missed: dict[str, int] = {}

@@ -168,3 +168,9 @@ def test_sharded_simulations_pass_without_planted_bugs(conditions):
     with differently_encoded():
         failure = simulate(0, 1.0, conditions).failure
     assert failure is None, f"{failure.reason}\n{failure.detail}"
+
+
+@pytest.mark.slow
+def test_blocking_moves_and_deletions_of_popped_elements_are_final_while_slots_move():
+    shared = run_with(faults=FAILING, movers=2)["sq0"].shared
+    assert min(len(shared.found), len(shared.cancelled)) > 0

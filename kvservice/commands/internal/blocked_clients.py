@@ -17,11 +17,12 @@ A wait is one blocked command of one client, and has a unique name. In the log:
     REDAN.UNWAIT.LEFT <wait> …                  ends waits whose clients have left, or keeps them from starting, and
                                                 puts back the elements that they took. Answers with database, reply
                                                 and command of those whose slot has moved, for the caller to put back
+    REDAN.RESUME <wait> <key> …                 runs a woken move, whose client is still there, on these keys
     REDAN.DELIVERED <prefix> <index> <wait> …   drops the kept replies of a node up to that log index, and of the waits
-    REDAN.GIVE.BACK <reply> <command …>         puts back the elements taken for one client that had disconnected
+    REDAN.GIVE.BACK <reply> <command …>         puts back elements that had left the shard, or whose slot has moved here
     REDAN.OFFER.SEND <wait>                     ends an offer. Answers 1, or 0 if its elements have been put back
     REDAN.OFFER.RETURN <wait>                   ends an offer and puts its elements back. Answers 1 instead if their
-                                                slot has moved, so that the caller has to do that
+                                                slot has moved. Only nodes of feature level 8 or lower send it
     REDAN.TOGETHER                              makes the rest of its entry count as one command
 
 Guarantees: like every command in the log, they do the same on every node.
@@ -38,11 +39,12 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import changes_from, wrapping
 from kvservice.commands.internal import blocked_request_ids
 from kvservice.errors import Unblocked, WrongType
+from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder, no_keys
-from kvservice.state_machine.behaviour_levels import PUTTING_BACK_KEEPS_DATABASE
+from kvservice.protocol.table import Args, Blocking, CommandSpec, CommandTable, KeyFinder, no_keys
+from kvservice.state_machine.behaviour_levels import MOVES_ARE_FINAL, PUTTING_BACK_KEEPS_DATABASE
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import (
     KEPT,
@@ -53,6 +55,7 @@ from kvservice.state_machine.tables.blocked_clients import (
     is_null,
     wait_for,
 )
+from kvservice.state_machine.tables.popped_keys import Origin
 from kvservice.state_machine.tables.shards import ShardTable
 
 PREFIX: Final = b"REDAN.WAIT."
@@ -63,6 +66,7 @@ EXPIRED: Final = b"REDAN.UNWAIT.EXPIRED"
 DUE: Final = b"REDAN.UNWAIT.DUE"
 UNWAIT_NODE: Final = b"REDAN.UNWAIT.NODE"
 UNWAIT_LEFT: Final = b"REDAN.UNWAIT.LEFT"
+RESUME: Final = b"REDAN.RESUME"
 DELIVERED: Final = b"REDAN.DELIVERED"
 GIVE_BACK: Final = b"REDAN.GIVE.BACK"
 SEND_OFFER: Final = b"REDAN.OFFER.SEND"
@@ -77,9 +81,16 @@ command = CommandGroup()
 
 @command.internal(UNWAIT, -3, "write", changes=no_keys)
 def unwait(context: Context, args: Args) -> Reply:
-    """End these waits, and return how many existed."""
+    """End these waits, and return how many existed. A woken wait counts as served, and stays."""
     table = context.tables.of(BlockedClientTable)
-    return sum([table.end(name, REASONS[args[1]]) for name in args[2:]])
+    return sum([table.end(name, REASONS[args[1]]) for name in args[2:] if table.woken(name) is None])
+
+
+@command.internal(RESUME, -3, "write", level=9, changes=lambda args: args[2:])
+def resume(context: Context, args: Args) -> Reply:
+    """Run a move if it is woken."""
+    context.tables.of(BlockedClientTable).resume(bytes(args[1]))
+    return OK
 
 
 @command.internal(DOUBT, -2, "write", changes=no_keys)
@@ -165,7 +176,7 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
         if not is_null(reply) or blocked_request_ids.is_answered(context, command):
             if name.endswith(OFFERED):
                 wait = wait_for(context, spec, name, blocked_request_ids.as_waiting(command), int(args[2]))
-                waits.keep(Given(context.index, context.clock.stamp_ms, wait, reply))
+                waits.keep_reply(context, cast("Blocking", spec.blocking), wait, reply)
             elif name.endswith(KEPT):
                 waits.keep_popped(context, spec, name, command, reply)
             waits.on_end(name, reply)
@@ -202,29 +213,59 @@ def give_back(table: CommandTable, context: Context, args: Args) -> Reply:
     [reply] = decode_replies(args[1])
     blocking = table.spec_for(args[2:]).blocking
     assert blocking is not None
-    assert blocking.give_back is not None
-    if _is_here(table, context, args[2:]):
-        blocking.give_back(context, args[2:], reply)
+    if _is_here(table, context, args[2:]) and not _is_final(context, blocking):
+        selected, waits = context.db, context.tables.of(BlockedClientTable)
+        origin = waits.origin_of(selected.index, reply) if blocking.is_pop else None
+        try:
+            _return_to(origin, context, blocking, args[2:], reply)
+        finally:
+            context.db = selected
     return OK
+
+
+def _is_final(context: Context, blocking: Blocking) -> bool:
+    return blocking.is_move and context.level >= MOVES_ARE_FINAL
+
+
+def _return_to(origin: Origin | None, context: Context, blocking: Blocking, command: Args, reply: Reply) -> None:
+    """Put elements back where their key is now, or without an origin, where it was. Raise WrongType."""
+    assert blocking.give_back is not None
+    if origin is None:
+        blocking.give_back(context, command, reply)
+    elif not origin.is_gone(context.clock.expired_ms):
+        context.db = db = context.databases[origin.db]
+        is_new = db.get(origin.key) is None
+        blocking.give_back(context, command, [origin.key, *cast("list[Reply]", reply)[1:]])
+        # A key that exists keeps its expiry time, on which its other elements rely.
+        if is_new and origin.expiry_ms is not None:
+            db.set_expiry(origin.key, origin.expiry_ms)
+            if context.on_event is not None:
+                context.on_event(GENERIC, b"expire", origin.key)
 
 
 def _put_back(table: CommandTable, context: Context, given: Given) -> bool:
     """Put back the elements of a reply, in their database, which stays selected. Return False if that cannot be."""
-    blocking = table.spec_for(given.wait.command).blocking
-    if blocking is None or blocking.give_back is None or not _is_here(table, context, given.wait.command):
+    wait, origin, waits = given.wait, given.origin, context.tables.of(BlockedClientTable)
+    blocking = table.spec_for(wait.command).blocking
+    if blocking is None or blocking.give_back is None or _is_final(context, blocking):
         return False
-    context.tables.of(BlockedClientTable).on_take_back(given.wait.name)
-    context.db = context.databases[given.wait.db]
+    if origin is None and not _is_here(table, context, wait.command):
+        return False
+    if origin is None and blocking.is_pop and isinstance(given.reply, list):
+        # The slot may have moved away and back.
+        origin = waits.origin_of(wait.db, given.reply)
+    waits.on_take_back(wait.name)
+    context.db = context.databases[wait.db]
     # If the key has another type by now, there is nowhere to put the elements.
     with suppress(WrongType):
-        blocking.give_back(context, given.wait.command, given.reply)
+        _return_to(origin, context, blocking, wait.command, given.reply)
     return True
 
 
 @command.internal(SEND_OFFER, 2, "write", changes=no_keys)
 def send_offer(context: Context, args: Args) -> Reply:
     """End an offer, and return whether it existed."""
-    return int(context.tables.of(BlockedClientTable).take_offer(args[1]) is not None)
+    return int(context.tables.of(BlockedClientTable).send_offer(args[1], context.clock.stamp_ms))
 
 
 @command.internal(RETURN_OFFER, 2, "write", with_table=True)

@@ -68,6 +68,7 @@ def _spec_around(spec: CommandSpec, inner: Blocking) -> CommandSpec:
         lambda args: inner.keys(args[COMMAND_AT:]),
         needs_key=inner.needs_key,
         is_due=None if is_due is None else lambda args: is_due(args[COMMAND_AT:]),
+        is_move=inner.is_move,
     )
     return wrapping(
         ONCE,

@@ -34,6 +34,7 @@ from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import KEY_RANGE, Args, CheckedAs
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import of_range
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 
 RANGE: Final = b"REDAN.RANGE"
 IN_ORDER: Final = b"REDAN.INORDER"
@@ -144,6 +145,11 @@ def delete_range(context: Context, args: Args) -> Reply:
     keys = first_live(db, args[1], args[2] or None, count or DELETED_MAX + 1)
     if not count and len(keys) > DELETED_MAX:
         raise RangeTooLong
+    # Blocked clients may have emptied further keys. With a limit, the range ends at the last key that is removed.
+    end = keys[-1] + b"\0" if count and len(keys) == count else args[2]
+    context.tables.of(BlockedClientTable).popped.delete_if(
+        lambda origin: origin.db == db.index and args[1] <= origin.key and (not end or origin.key < end)
+    )
     with db.deleting_range(keys):
         return remove_keys(context, [DELETE_RANGE, *keys])
 

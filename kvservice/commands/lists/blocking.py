@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, cast
 
-from kvservice.commands.base.blocking import timeout_ms_of
+from kvservice.commands.base.blocking import first_filled, timeout_ms_of
 from kvservice.commands.base.collections import found
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.lists.push_pop import is_left, many_pop_of, moved, popped, popped_from_first, pushed
+from kvservice.commands.lists.push_pop import is_left, many_pop_of, moved, popped, pushed
 from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import Args, Blocking
 from kvservice.state_machine.context import Context
@@ -29,10 +29,8 @@ command = CommandGroup("list")
 
 def _pop(ctx: Context, args: Args, left: bool) -> Reply:
     timeout_ms_of(args[-1])
-    for key in args[1:-1]:
-        if found(ctx, key, List) is not None:
-            return [key, *popped(ctx, key, left)]
-    return NULL_ARRAY
+    key, count = first_filled(ctx, args[1:-1], List)
+    return [key, *popped(ctx, key, left)] if count else NULL_ARRAY
 
 
 def _last_timeout_ms(args: Args) -> int:
@@ -73,8 +71,13 @@ def _source(args: Args) -> Sequence[bytes]:
     return args[1:2]
 
 
+def _move(ctx: Context, args: Args, from_left: bool, to_left: bool) -> Reply:
+    _key, count = first_filled(ctx, args[1:2], List)
+    return moved(ctx, args[1], args[2], from_left, to_left) if count else None
+
+
 def _unmoved(ctx: Context, args: Args, reply: Reply) -> None:
-    """Move an element back to its source, if it is still at the end to which it was moved."""
+    """Below feature level 9, move an element back to its source, if it is still at the end to which it was moved."""
     source, target = args[1], args[2]
     from_left, to_left = (is_left(args[3]), is_left(args[4])) if len(args) == 6 else (False, True)
     items = found(ctx, target, List)
@@ -85,23 +88,23 @@ def _unmoved(ctx: Context, args: Args, reply: Reply) -> None:
 @command(
     "blmove source:0 destination:1 wherefrom<LEFT | RIGHT> whereto<LEFT | RIGHT> timeout:double", _MOVE,
     keys="RW access delete, RW insert", since="6.2.0",
-    blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved),
+    blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved, is_move=True),
 )  # fmt: skip
 def blmove(ctx: Context, args: Args) -> Reply:
     """Moves an element to another list, or blocks until there is one."""
     from_left, to_left = is_left(args[3]), is_left(args[4])
     timeout_ms_of(args[5])
-    return moved(ctx, args[1], args[2], from_left, to_left)
+    return _move(ctx, args, from_left, to_left)
 
 
 @command(
     "brpoplpush source:0 destination:1 timeout:double", _MOVE, keys="RW access delete, RW insert", since="2.2.0",
-    blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved),
+    blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved, is_move=True),
 )  # fmt: skip
 def brpoplpush(ctx: Context, args: Args) -> Reply:
     """Moves the last element of a list to another, or blocks until there is one."""
     timeout_ms_of(args[3])
-    return moved(ctx, args[1], args[2], from_left=False, to_left=True)
+    return _move(ctx, args, from_left=False, to_left=True)
 
 
 def _first_timeout_ms(args: Args) -> int:
@@ -126,4 +129,6 @@ def _all_unpopped(ctx: Context, args: Args, reply: Reply) -> None:
 def blmpop(ctx: Context, args: Args) -> Reply:
     """Pops elements from one of several lists, or blocks until there are some."""
     timeout_ms_of(args[1])
-    return popped_from_first(ctx, many_pop_of(args, 2))
+    pop = many_pop_of(args, 2)
+    key, count = first_filled(ctx, pop.keys, List)
+    return [key, popped(ctx, key, pop.left, min(count, pop.count_max))] if count else NULL_ARRAY

@@ -9,8 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, cast
 
-from kvservice.commands.base.blocking import timeout_ms_of
-from kvservice.commands.base.collections import found
+from kvservice.commands.base.blocking import first_filled, timeout_ms_of
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.sorted_sets.members import zadd
 from kvservice.commands.sorted_sets.popping import choice_of, popped, popped_of_first
@@ -26,10 +25,8 @@ command = CommandGroup("sorted-set")
 
 def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
     timeout_ms_of(args[-1])
-    for key in args[1:-1]:
-        if found(ctx, key, SortedSet) is not None:
-            return [key, *popped(ctx, key, highest)[0]]
-    return NULL_ARRAY
+    key, count = first_filled(ctx, args[1:-1], SortedSet)
+    return [key, *popped(ctx, key, highest)[0]] if count else NULL_ARRAY
 
 
 def _timeout_ms(args: Args) -> int:
@@ -79,7 +76,9 @@ def _all_unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
 def bzmpop(ctx: Context, args: Args) -> Reply:
     """Pops members from one of several sorted sets, or blocks until there are some."""
     timeout_ms_of(args[1])
-    return popped_of_first(ctx, choice_of(args, 2))
+    choice = choice_of(args, 2)
+    key, count = first_filled(ctx, choice.keys, SortedSet)
+    return popped_of_first(ctx, choice._replace(keys=[key])) if count else NULL_ARRAY
 
 
 def _add_again(ctx: Context, key: bytes, pairs: Sequence[tuple[bytes, float]]) -> None:

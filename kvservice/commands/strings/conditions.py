@@ -73,6 +73,9 @@ def delex(ctx: Context, args: Args) -> Reply:
     """Removes a key, optionally only if its value or digest matches."""
     key = args[1]
     if len(args) == 2:
+        if (listener := ctx.db.blocked_clients) is not None and key in listener.popped_keys:
+            # Like DEL, it covers the elements of a key that a blocked client has emptied.
+            listener.deleted(ctx.db.index, key)
         return _delete_if(ctx, key, ctx.db.get(key) is not None)
     if len(args) != 4:
         raise RequestError("wrong number of arguments for 'delex' command")

@@ -13,6 +13,7 @@ XREAD changes nothing, so it first runs as an ordinary read, and goes into the l
 States of a client::
 
     SENT ── no data ──► WAITING ── served, timed out, unblocked ──► answered
+      │                 └── a move is woken ──► a second entry resumes it, if the client is still there
       ├── served at once, or refused ──► answered
       └── outcome unknown ──► a second entry finds out whether it waits; if it never began, it is sent again
 
@@ -22,6 +23,10 @@ replies to the pops among them. A client whose command has no reply there gets a
 When a client disconnects, an entry ends its wait. An element that was popped for it in the meantime is put back
 (dispatch/clients/undelivered). That also works if this node's log stands still, because the log keeps each reply until
 the node has confirmed it (dispatch/clients/confirmations).
+
+A follower must not deliver an element that the leader puts back because it takes the follower for dead. The leader
+withholds commits from it until that entry is committed, except with a snapshot, with a change of members, or after a
+long stall. In those cases the follower first sends an entry of its own through the log, which *fences* the reply.
 
 Guarantees: each client is answered once. Blocked clients are not polled.
 Leaves to the caller: holding the client's later commands (dispatch/node_commands), and calling ``tidy`` periodically.
@@ -40,6 +45,7 @@ from kvservice.commands.internal.blocked_clients import (
     DOUBT,
     LOOK,
     PREFIX,
+    RESUME,
     UNWAIT,
     UNWAIT_LEFT,
     UNWAIT_NODE,
@@ -59,6 +65,7 @@ from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.reply_size import SLICE_BYTES, size_of
 from kvservice.protocol.session import Routing, Session
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.state_machine.behaviour_levels import MOVES_ARE_FINAL
 from kvservice.state_machine.tables.blocked_clients import (
     KEPT,
     LEFT,
@@ -68,6 +75,7 @@ from kvservice.state_machine.tables.blocked_clients import (
     WAITS,
     BlockedClientTable,
     Place,
+    of_leader,
 )
 from kvservice.state_machine.tables.request_ids import may_be_pending
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
@@ -75,10 +83,12 @@ from replication.node import Node
 
 LATE_SECONDS: Final = 0.005
 """How often a follower with replies to deliver checks whether it has caught up."""
+SYNC_SECONDS: Final = 0.001
+"""The same, if only its disk is missing. That is usually about as fast as the disks that have made the commit."""
 OLD_MS: Final = 300
+"""A node that applies an entry of this age has been cut off or has stood still."""
 RETURNED_SECONDS: Final = 0.1
-"""A follower that applies an entry older than OLD_MS was cut off, and delays the replies by this long. If the leader
-has just declared the follower dead, the entry that says so arrives in that time."""
+"""Such a node resumes a move only after this long, in which it notices the connections that were closed meanwhile."""
 WITHDRAW_SECONDS: Final = 1.0
 """How long a node waits for its own log to end the waits of clients that have left, before it withdraws them."""
 
@@ -97,8 +107,8 @@ class BlockedClient:
     """One client and its blocking command."""
 
     __slots__ = (
-        "args", "args_as_sent", "follows_end_of_input", "has_left", "is_in_log", "name", "pending", "session",
-        "since_s", "snapshots", "spec",
+        "args", "args_as_sent", "follows_end_of_input", "has_left", "is_in_log", "name", "pending", "request",
+        "session", "since_s", "snapshots", "spec",
     )  # fmt: skip
 
     def __init__(self, session: Session, spec: CommandSpec, args: Args, since_s: float) -> None:
@@ -108,12 +118,19 @@ class BlockedClient:
         self.since_s = since_s
         self.name = b""
         self.pending = Pending()
+        self.request: Session | None = None
+        """The session of the last command that was sent for the client."""
         self.is_in_log = False
         """Whether the wait is known to have begun."""
         self.has_left = False
         self.follows_end_of_input = session.has_input_ended
         self.snapshots = 0
         """How many snapshots this node has installed since the command was sent under this name."""
+
+    @property
+    def is_move(self) -> bool:
+        """Whether the command is a move, which is never undone."""
+        return self.spec.blocking is not None and self.spec.blocking.is_move
 
 
 class BlockedClients:
@@ -144,6 +161,10 @@ class BlockedClients:
         """Replies that a follower keeps until it has applied every entry that it then knew to be committed."""
         self._snapshots = 0
         """How many snapshots this node has installed."""
+        self._unfenced: set[bytes] = set()
+        """Those of ``_late`` that wait for their fence."""
+        self._fenced_at = self._snapshots, machine.configuration
+        """The snapshots and members as of the last fence, or of the last time that this node had no waits."""
         self._has_begun_pops = False
         """Whether the front may have waits in flight that are not among ``_clients``."""
         self.undelivered = UndeliveredElements(machine.table, ids, timers, internal)
@@ -162,6 +183,7 @@ class BlockedClients:
         table.on_end = self._ended
         table.on_take_back = self._taken_back
         table.on_refuse = self._refused
+        table.on_wake = self._woken
         table.on_due = self._arm
         table.on_taken = self._snapshot_installed
         runner.before_admin_command = self.adopt_all
@@ -194,13 +216,9 @@ class BlockedClients:
         return self._new_name(), self._snapshots
 
     def _new_name(self) -> bytes:
-        """Return the name for a wait that is not offered.
-
-        The log keeps its reply, because even a leader may be deposed and skip its own entry. A sole voter cannot be.
-        """
+        """Return the name for the wait of a client that is connected to this node. The log keeps its reply."""
         node = self._status.node
-        is_kept = not (node.is_leader and node.is_sole_voter)
-        return self._ids.new_name() + KEPT if is_kept else self._ids.new_name()
+        return self._ids.new_name() + (of_leader(node.term) if node.is_leader else KEPT)
 
     def adopt(self, session: Session, wait: Args, snapshots: int) -> tuple[Pending, Session]:
         """Take over a REDAN.WAIT that is on its way. Return the client's reply, and the session for the wait's."""
@@ -212,7 +230,7 @@ class BlockedClients:
         self._register(client)
         # Its ACL rules may have changed since the front admitted the command.
         self._recheck(session)
-        caller = self._internal.new_session(session.db)
+        client.request = caller = self._internal.new_session(session.db)
         caller.waiting.append((1, partial(self._leader_replied, client.name)))
         return client.pending, caller
 
@@ -273,8 +291,14 @@ class BlockedClients:
             if client.name in self._clients:
                 self.undelivered.wait_abandoned(client.name)
                 self._withdraw_later()
-            # If the command is still in flight, ``_note_waiting`` ends the wait once it has begun.
-            if client.is_in_log:
+            if client.is_move and client.request is not None:
+                # What is still waiting for a leader must not move an element long after the client has gone.
+                client.request.due_s = 0.0
+            if self._table.woken(client.name) is not None:
+                self._timers.soon(self._withdraw)
+            # If the command is still in flight, ``_note_waiting`` ends the wait once it has begun. For a move, that is
+            # too late, because a push may come in between.
+            elif client.is_in_log or client.is_move:
                 self._end(client.name, b"TIMEOUT")
 
     def _withdraw_later(self) -> None:
@@ -283,17 +307,13 @@ class BlockedClients:
             self._timers.after(WITHDRAW_SECONDS, self._withdraw)
 
     def _withdraw(self) -> None:
-        """Leave the waits of clients that have left to the log, if that is certain to keep their replies."""
+        """Leave the waits of clients that have left to the log, which keeps their replies."""
         self._is_withdrawal_due = False
         names = []
         for name, client in [*self._clients.items()]:
-            if not client.has_left:
-                continue
-            if client.is_in_log or name.endswith((KEPT, OFFERED)):
+            if client.has_left:
                 names.append(name)
                 del self._clients[name]
-            else:
-                self._withdraw_later()
         if names:
             self.undelivered.withdraw(names)
 
@@ -348,10 +368,12 @@ class BlockedClients:
 
     def _send(self, client: BlockedClient) -> None:
         """Send the command under a new name. The time that the client has already waited counts toward its timeout."""
-        if self._is_offered(client):
+        if not client.session.offers_pops:
+            client.name = self._new_name()
+        elif client.spec.blocking is not None and client.spec.blocking.is_pop:
             client.name = client.session.offer = self._ids.new_name() + OFFERED
         else:
-            client.name = self._new_name()
+            client.name = self._ids.new_name() + KEPT
         client.is_in_log = False
         client.snapshots = 0
         self._clients[client.name] = client
@@ -360,13 +382,8 @@ class BlockedClients:
         command = [PREFIX + name, client.name, b"%d" % waited_ms, name, *client.args[1:]]
         self._ask_for(client, command, partial(self._leader_replied, client.name))
 
-    def _is_offered(self, client: BlockedClient) -> bool:
-        blocking = client.spec.blocking
-        takes = blocking is not None and blocking.give_back is not None
-        return takes and client.session.offers_pops
-
     def _ask_for(self, client: BlockedClient, command: Args, answered: Callable[[list[Reply]], None]) -> None:
-        caller = self._internal.new_session(client.session.db)
+        client.request = caller = self._internal.new_session(client.session.db)
         caller.logged_as = client.session, client.args_as_sent
         self._internal.ask(client.session.db, [command], answered, caller)
 
@@ -382,9 +399,11 @@ class BlockedClients:
         elif reply == WAITS:
             self._note_waiting(client)
         else:
-            if name.endswith(KEPT) and name not in self._late and self.undelivered.has_popped(client.args, reply):
-                self._confirmations.ahead_of_log.append(name)
+            is_kept = name.endswith(KEPT) and self.undelivered.has_taken(client.args, reply)
+            is_ahead = is_kept and name not in self._late
             self._answer(name, self._encoded_ahead(client, reply))
+            if is_ahead and not self._is_open(name):
+                self._confirmations.ahead_of_log.append(name)
 
     def _may_encode_ahead(self, client: BlockedClient) -> bool:
         """Return whether a long entry is running the client's own command, and the reply will never be put back."""
@@ -438,6 +457,43 @@ class BlockedClients:
 
         self._internal.ask(0, [[UNWAIT, reason, name]], answered)
 
+    # -- woken moves --------------------------------------------------------------------------------------------------
+
+    def _woken(self, name: bytes) -> None:
+        """Resume a move once the entry that has woken it is applied. The table reports the waits of all nodes."""
+        if name not in self._clients and name not in self.in_front:
+            return
+        if self._is_entry_old():
+            self._timers.after(RETURNED_SECONDS, partial(self._ask_client, name))
+        else:
+            self._timers.soon(partial(self._ask_client, name))
+
+    def _is_entry_old(self) -> bool:
+        return self._timers.wall_clock_ms() - self._machine.clock.stamp_ms >= OLD_MS
+
+    def _ask_client(self, name: bytes) -> None:
+        if name in self.in_front:
+            self.in_front[name].hand_over()
+        if (client := self._clients.get(name)) is None or self._table.woken(name) is None:
+            return
+        if client.has_left or client.session.is_closed:
+            client.has_left = True
+            self._withdraw()
+        else:
+            client.session.if_connected(partial(self._resume, name))
+
+    def _resume(self, name: bytes) -> None:
+        client = self._clients.get(name)
+        if client is None or client.has_left:
+            return
+
+        def answered(replies: list[Reply]) -> None:
+            if isinstance(replies[0], ErrorReply):
+                self._timers.after(RETRY_SECONDS, partial(self._ask_client, name))
+
+        client.request = caller = self._internal.new_session(client.session.db)
+        self._internal.ask(client.session.db, [[RESUME, name, *client.spec.keys_of(client.args)]], answered, caller)
+
     # -- what applied entries report ----------------------------------------------------------------------------------
 
     def _ended(self, name: bytes, reply: Reply) -> None:
@@ -458,7 +514,8 @@ class BlockedClients:
         elif isinstance(reply, list) and self._may_encode_ahead(self._clients[name]):
             # The digest still needs the reply. ``_leader_replied`` gets it next, when the command has returned.
             return
-        if self._status.node.is_own_entry(self._machine.index) or self._has_only_copy(self._clients[name], reply):
+        is_final = self._clients[name].is_move and reply is not LEFT and self._machine.tables.level >= MOVES_ARE_FINAL
+        if is_final or self._status.node.is_own_entry(self._machine.index):
             self._answer(name, reply)
         else:
             self._answer_when_caught_up(name, reply)
@@ -466,40 +523,50 @@ class BlockedClients:
     def _answer_when_caught_up(self, name: bytes, reply: Reply) -> None:
         """If this follower was cut off, a later entry may declare it dead, and give the element to another client."""
         if not self._late:
-            age_ms = self._timers.wall_clock_ms() - self._machine.clock.stamp_ms
-            self._timers.after(RETURNED_SECONDS if age_ms >= OLD_MS else 0, self._answer_late)
+            self._timers.after(0, self._answer_late)
         self._late[name] = reply
+        has_changed = self._fenced_at != (self._snapshots, self._machine.configuration)
+        is_doubtful = has_changed or self._status.node.has_unapplied_configuration or self._is_entry_old()
+        # Only a list or a string can have elements that are put back.
+        if is_doubtful and type(reply) in (list, bytes) and name not in self._unfenced:
+            self._unfenced.add(name)
+            self._timers.soon(partial(self._fence, name))
 
-    def _has_only_copy(self, client: BlockedClient, reply: Reply) -> bool:
-        """Return whether a reply has elements that the log does not keep, as for a wait that a sole voter has sent.
+    def _fence(self, name: bytes) -> None:
+        """Log an entry that calls ``_refused``. One that puts the element back either precedes it, or spares it."""
 
-        No later entry can give them to another client, and they would be lost if a snapshot replaced the reply.
-        """
-        return (
-            not client.name.endswith((KEPT, OFFERED))
-            and self.undelivered.has_popped(client.args, reply)
-            and self._table.given_to(client.name) is None
-        )
+        def answered(replies: list[Reply]) -> None:
+            if isinstance(replies[0], ErrorReply):
+                self._timers.after(RETRY_SECONDS, partial(self._fence, name))
+
+        if name not in self._clients and name not in self.in_front:
+            self._unfenced.discard(name)
+        elif name in self._unfenced:
+            self._internal.ask(0, [[DOUBT, name]], answered)
 
     def _answer_late(self, names: Sequence[bytes] = (), index: int = 0) -> None:
-        """Deliver all kept replies if this node has caught up, and otherwise ``names`` once ``index`` is applied."""
+        """Deliver all kept replies if this node has caught up, and otherwise ``names`` once it has reached ``index``.
+
+        An entry counts only when it is on this node's disk, which after a restart shows what may have been delivered.
+        """
         node = self._status.node
         # An entry of an earlier term that declares this node dead may not be committed yet.
         is_known = node.has_commit_of_term and not (node.is_restoring or node.has_inherited_entries)
         lag = node.lag_entries if is_known else None
-        late: dict[bytes, Reply] = {}
+        due: Sequence[bytes] = ()
         if lag is None:
             names = ()
             index = 0
-        elif not lag:
-            late, self._late = self._late, {}
-        elif node.applied_index >= index:
+        elif not lag and not node.unsynced_entries:
+            due, names = [*self._late], ()
+        elif node.applied_index - node.unsynced_entries >= index:
             # Under load a follower may never catch up, so a reply waits only for the entries that are committed now.
-            late = {name: self._late.pop(name) for name in names}
-            names = [*self._late]
+            due, names = names, [*self._late]
             index = node.applied_index + lag
+        late = {name: self._late.pop(name) for name in due if name in self._late and name not in self._unfenced}
         if self._late:
-            self._timers.after(LATE_SECONDS, partial(self._answer_late, names, index))
+            seconds = SYNC_SECONDS if lag == 0 and node.unsynced_entries else LATE_SECONDS
+            self._timers.after(seconds, partial(self._answer_late, names, index))
         for name, reply in late.items():
             self._answer(name, reply)
 
@@ -553,6 +620,9 @@ class BlockedClients:
 
     def _refused(self, name: bytes) -> None:
         """Handle a wait that ``_resolve_doubt`` did not find: the command was lost, or a snapshot hides its end."""
+        if name in self._unfenced:
+            self._unfenced.remove(name)
+            self._fenced_at = self._snapshots, self._machine.configuration
         client = self._clients.get(name)
         if client is None or name in self._late:
             # It was not found because it had ended, and its reply has been or is about to be delivered.
@@ -569,6 +639,11 @@ class BlockedClients:
             is_decided = client.is_in_log or name in self._late or self._table.is_refused(name)
             if is_decided and name not in self._table:
                 self._ended(name, self._outcome_by_snapshot(client))
+            elif self._table.woken(name) is not None:
+                self._woken(name)
+        # Their fences may be among the skipped entries.
+        for name in sorted(self._unfenced):
+            self._timers.soon(partial(self._fence, name))
 
     def _outcome_by_snapshot(self, client: BlockedClient) -> Reply:
         """Return the reply for a client that is not waiting, and whose command may have run in skipped entries."""
@@ -587,6 +662,8 @@ class BlockedClients:
         self._needed.check()
         self._due_keys.check(self._timers.now())
         lives = self._table.lives
+        if self._ids.incarnation not in lives:
+            self._fenced_at = self._snapshots, self._machine.configuration
         with_replies: dict[bytes, None] = {}
         if self._status.refusal is None:
             self._confirmations.send_if_due()

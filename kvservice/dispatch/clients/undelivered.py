@@ -4,8 +4,9 @@ An element returns to the end of the list from which it was popped, so the eleme
 are therefore collected until the waits of the other clients that had left by then have ended too. That also keeps those
 waits from popping the elements again.
 
-That needs the replies, which a node whose log stands still does not get. Such a node *withdraws* the waits instead, and
-the log puts back what it has kept for them (state_machine/tables/blocked_clients).
+The node then *withdraws* the waits, and the log puts back what it has kept for them, unless their keys have been
+deleted since (state_machine/tables/blocked_clients). That needs no reply, so it also works while the node's log stands
+still. Only elements that have left the shard, or whose slot has, are sent back by value.
 
 Guarantees: each element is put back at most once. A command is repeated only while another attempt can succeed.
 Leaves to the caller: adding replies in the order in which they were popped. The order holds among the elements of one
@@ -19,7 +20,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
 from kvservice.commands.internal import request_ids
-from kvservice.commands.internal.blocked_clients import GIVE_BACK, RETURN_OFFER, SEND_OFFER, UNWAIT_LEFT
+from kvservice.commands.internal.blocked_clients import GIVE_BACK, SEND_OFFER, UNWAIT_LEFT
 from kvservice.dispatch.internal_client import InternalClient, OnReplies
 from kvservice.dispatch.status import Timers, UniqueIds
 from kvservice.errors import NotAppliedError
@@ -27,7 +28,7 @@ from kvservice.protocol.reply import ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.session import Routing
 from kvservice.protocol.table import Args, CommandTable
-from kvservice.state_machine.tables.blocked_clients import OFFERED, is_null
+from kvservice.state_machine.tables.blocked_clients import is_null
 from kvservice.state_machine.tables.request_ids import may_be_pending
 
 RETRY_SECONDS: Final = 0.05
@@ -38,7 +39,7 @@ class _Popped(NamedTuple):
     """A blocking command and its reply."""
 
     name: bytes
-    """Unique, so that it can serve as a request id."""
+    """That of its wait; empty if the log no longer keeps the reply."""
     db: int
     args: Args
     reply: Reply
@@ -58,10 +59,15 @@ class UndeliveredElements:
         self._awaited: set[bytes] = set()
         """Those for which ``_popped`` waits. Clients that leave later do not count, or it might never be sent."""
         self.withdrawing: set[bytes] = set()
-        """The waits that are being withdrawn."""
+        """The waits that are being withdrawn, or are about to be."""
 
     def has_popped(self, args: Args, reply: Reply) -> bool:
         """Return whether a reply has elements that can be put back."""
+        # A move answers with a string.
+        return isinstance(reply, list) and self.has_taken(args, reply)
+
+    def has_taken(self, args: Args, reply: Reply) -> bool:
+        """Return whether a reply has elements that a pop or a move has taken."""
         if is_null(reply) or isinstance(reply, (ErrorReply, Status)):
             return False
         blocking = self._table.spec_for(args).blocking
@@ -80,23 +86,24 @@ class UndeliveredElements:
                 self._timers.soon(self.flush)
 
     def put_back(self, db: int, args: Args, reply: Reply, name: bytes = b"") -> None:
-        """Put back what a command has popped, if anything. ``name`` is that of its wait, if it is known."""
+        """Put back what a command has popped, if anything. ``name`` is that of its wait, if the log keeps the reply."""
         if not self.has_popped(args, reply):
             return
         if not self._popped:
             self._awaited = set(self._abandoned)
             if not self._awaited:
                 self._timers.soon(self.flush)
-        self._popped.append(_Popped(name or self._ids.new_name(), db, args, reply))
+        self._popped.append(_Popped(name, db, args, reply))
+        if name:
+            self.withdrawing.add(name)
 
     def flush(self) -> None:
         """Send the collected elements now."""
         popped, self._popped = self._popped[::-1], []
         self._awaited.clear()
-        self._push([each for each in popped if not each.name.endswith(OFFERED)])
-        if offers := [each for each in popped if each.name.endswith(OFFERED)]:
-            commands = [self._once(each.name, [RETURN_OFFER, each.name]) for each in offers]
-            self._ask(0, Routing.LOCAL, commands, partial(self._offers_returned, offers))
+        if names := [each.name for each in popped if each.name]:
+            self.withdraw(names)
+        self._push([each for each in popped if not each.name])
 
     def withdraw(self, waits: list[bytes]) -> None:
         """Have the log end abandoned waits and put back what they have popped. The caller ignores their replies."""
@@ -104,7 +111,7 @@ class UndeliveredElements:
         def answered(replies: list[Reply]) -> None:
             self.withdrawing.difference_update(waits)
             rest = cast("list[list[Any]]", replies[0] if isinstance(replies[0], list) else [])
-            popped = [_Popped(self._ids.new_name(), db, args, decode_replies(reply)[0]) for db, reply, *args in rest]
+            popped = [_Popped(b"", db, args, decode_replies(reply)[0]) for db, reply, *args in rest]
             self._push([each for each in popped if self.has_popped(each.args, each.reply)])
 
         self.withdrawing.update(waits)
@@ -119,14 +126,11 @@ class UndeliveredElements:
         else:
             decided(True)
 
-    def _offers_returned(self, offers: list[_Popped], replies: list[Reply]) -> None:
-        moved = [each for each, reply in zip(offers, replies, strict=True) if reply == 1]
-        self._push([each._replace(name=self._ids.new_name()) for each in moved])
-
     def _push(self, popped: list[_Popped]) -> None:
         by_db: dict[int, list[Args]] = {}
-        for name, db, args, reply in popped:
-            by_db.setdefault(db, []).append(self._once(name, [GIVE_BACK, encode_replies([reply]), *args]))
+        for _name, db, args, reply in popped:
+            command = [GIVE_BACK, encode_replies([reply]), *args]
+            by_db.setdefault(db, []).append(self._once(self._ids.new_name(), command))
         for db, commands in by_db.items():
             # The keys may be on other shards.
             self._ask(db, Routing.RELAYED, commands, lambda _replies: None)

@@ -16,7 +16,12 @@ answers the client. A change of leader therefore does not affect blocked clients
 A served reply is kept until the client's node confirms that it has dealt with it. If the node dies first, or reports
 that the client has left, the data is put back and goes to the next client in the queue. A node's log may stand
 still at any entry, or skip it, so what clients pop without blocking is kept too. Before feature level 6 only served
-replies are kept, and only for a while.
+replies are kept, and only for a while. Kept elements share the fate of their key (state_machine/tables/popped_keys).
+
+A move (BLMOVE) is never undone, because others can see its result. So it must not run for a client that may have gone,
+which would never look at the destination again. It is served at once only by an entry that the client's own node has
+proposed as the leader. Any other entry *wakes* it: an element stays in the list, but other blocking commands leave it
+alone, until the client's node *resumes* the wait or the wait ends. A woken wait does not time out.
 
 The client of another shard's node gets its reply only after a further round trip (shards/relayed). Such a reply is
 *offered*: it is kept until an entry says that it will be sent, and is put back if its node is gone before that.
@@ -24,8 +29,8 @@ The client of another shard's node gets its reply only after a further round tri
 A wait with a request id is recorded when it is served or times out (commands/internal/blocked_request_ids). Retries of
 it that are also blocked then end with the same reply.
 
-Guarantees: the client that has waited longest for a key is served first, on every node. While no client is blocked,
-the databases report nothing (``Database.blocked_clients``).
+Guarantees: the client that has waited longest for a key is served first, on every node. While no client is blocked
+and no popped element is kept, the databases report nothing (``Database.blocked_clients``).
 Leaves to the caller: signalling the end of each command, EXEC or script (state_machine/machine); proposing an entry
 when a deadline is due.
 Reference: Redis ``blocked.c``, ``handleClientsBlockedOnKeys``.
@@ -34,28 +39,36 @@ Reference: Redis ``blocked.c``, ``handleClientsBlockedOnKeys``.
 from __future__ import annotations
 
 from collections import OrderedDict, deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
-from typing import TYPE_CHECKING, Final, NamedTuple
+from itertools import islice
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import google_crc32c
 
 from kvservice.errors import Overloaded
 from kvservice.keyspace.pausing import each_of, pause
+from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
-from kvservice.state_machine.behaviour_levels import AWAITED_KEYS_ARE_LIMITED, POPS_ARE_KEPT_UNTIL_CONFIRMED
+from kvservice.state_machine.behaviour_levels import (
+    AWAITED_KEYS_ARE_LIMITED,
+    MOVES_ARE_FINAL,
+    POPS_ARE_KEPT_UNTIL_CONFIRMED,
+    PUTTING_BACK_FOLLOWS_DELETIONS,
+)
+from kvservice.state_machine.tables.popped_keys import RECEIPT_MS, Mark, Origin, PoppedKeys, mark_of
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.state_machine.tables.request_ids import RequestIdTable, as_sent, digest_of, is_same_id
 from kvservice.state_machine.tables.retries import without_age
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
-from kvservice.structures import COLLECTIONS
+from kvservice.structures import COLLECTIONS, List
 from replication.wiring import unconnected
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
-    from kvservice.protocol.table import Args, CommandSpec
+    from kvservice.protocol.table import Args, Blocking, CommandSpec
     from kvservice.state_machine.context import Context
 
 BYTES_MAX: Final = 64 * 1024 * 1024
@@ -87,8 +100,16 @@ OFFERED: Final = b"+"
 KEPT: Final = b"*"
 """The name suffix of waits whose replies are kept even if they never block; from feature level 6 on."""
 
+WOKEN, RECEIPT = "woken", "receipt"
+"""The first words of two kinds of records; from feature level 9 on."""
+
 Place = tuple[int, bytes]
 """Database and key."""
+
+
+def of_leader(term: int) -> bytes:
+    """Return the name suffix for the waits of a leader's own clients. No other node proposes entries of its term."""
+    return b"@%d%b" % (term, KEPT)
 
 
 def is_null(reply: Reply) -> bool:
@@ -155,6 +176,8 @@ class Given(NamedTuple):
     reply: Reply
     may_be_delivered: bool = False
     """Whether only the client's node can tell, so that the data is not put back if that node is gone."""
+    origin: Origin | None = None
+    """Where popped elements return. None for other replies, below feature level 9, and once the slot has moved."""
 
 
 class BlockedClientTable:
@@ -172,6 +195,17 @@ class BlockedClientTable:
         self._given: deque[Given] = deque()
         self._offers: dict[bytes, Given] = {}
         """By the name of the wait, in log order."""
+        self._woken: dict[bytes, None] = {}
+        """The names of the woken waits."""
+        self._reserved: dict[Place, int] = {}
+        """How many of them wait for each key."""
+        self._resumed: list[bytes] = []
+        """Those that ``serve`` is about to run. Empty between entries."""
+        self._is_resuming = False
+        self.popped: Final = PoppedKeys(lambda: self.on_use())  # The callback is assigned later.
+        self.popped_keys: Container[bytes] = self.popped.origins
+        self.expiry_at_pop: int | None = None
+        """The expiry time that the key of the last blocking pop had, which the pop may have removed with the key."""
         self._digest = 0
         self._unsummed: dict[bytes, Wait] = {}
         """The waits that ``_digest`` does not include yet."""
@@ -190,8 +224,12 @@ class BlockedClientTable:
         """Names of waits that must not start any more, oldest first."""
         self.is_order_shared: Callable[[], bool] = unconnected(lambda: True)
         """Returns whether all members serve blocked clients in the same order, which holds from feature level 3 on."""
+        self.may_block: Callable[[], bool] = unconnected(lambda: False)
+        """Returns whether the running command is in an entry, and not part of a transaction or script."""
         self.on_use: Callable[[], None] = unconnected()
-        """Called when the table becomes empty or non-empty."""
+        """Called when the waits or ``popped_keys`` become empty or non-empty."""
+        self.on_wake: Callable[[bytes], None] = unconnected()
+        """Called with the name of each wait that is woken."""
         self.on_due: Callable[[], None] = unconnected()
         """Called when ``due_ms`` has changed."""
         self.on_taken: Callable[[], None] = unconnected()
@@ -211,11 +249,13 @@ class BlockedClientTable:
 
     @property
     def digest(self) -> int:
-        """Sum of the digests of all waits and offers. Other replies enter the digest with those of their entry."""
-        return self._digest + sum([wait.digest for wait in self._unsummed.values()])
+        """A checksum of the waits, offers and origins. Other replies enter the digest with those of their entry."""
+        woken = sum(map(google_crc32c.value, self._woken))
+        return int(self._digest + sum([wait.digest for wait in self._unsummed.values()]) + woken + self.popped.digest)
 
     def _sum_up(self) -> None:
-        self._digest, self._unsummed = self.digest, {}
+        self._digest += sum([wait.digest for wait in self._unsummed.values()])
+        self._unsummed = {}
 
     @property
     def key_count(self) -> int:
@@ -295,6 +335,8 @@ class BlockedClientTable:
             del self._by_request[request_id][name]
             if not self._by_request[request_id]:
                 del self._by_request[request_id]
+        if name in self._woken:
+            self._end_reservation(wait)
         self._count(wait, -1)
         self.bytes_used -= wait.cost
         self._queued -= len(keys)
@@ -302,7 +344,8 @@ class BlockedClientTable:
             self._digest -= wait.digest
         if len(self._deadlines) > 2 * len(self._waits) + DEADLINES_SPARE:
             self._rebuild_deadlines()
-        if due_ms == self.due_ms != NEVER_MS:
+            self._find_due()
+        elif due_ms == self.due_ms != NEVER_MS:
             self._find_due()
         if not self._waits:
             self.on_use()
@@ -316,21 +359,24 @@ class BlockedClientTable:
             return
         for other in [*self._by_request.get(as_sent(wait.request_id), {}).values()]:
             is_same_command = (other.db, other.command[2:]) == (wait.db, wait.command[2:])
-            if is_same_command and is_same_id(other.request_id, wait.request_id):
+            # A timeout precedes the commands of its entry, and must not free an element for them.
+            is_spared = reply is NULL_ARRAY and other.name in self._woken
+            if is_same_command and is_same_id(other.request_id, wait.request_id) and not is_spared:
                 self.end(other.name, reply)
 
     def _find_due(self) -> None:
-        """Update ``due_ms`` to the earliest deadline of a wait that has not ended."""
+        """Update ``due_ms`` to the earliest deadline of a wait that has neither ended nor been woken."""
         deadlines = self._deadlines
-        while deadlines and deadlines[0][1] not in self._waits:
+        while deadlines and (deadlines[0][1] not in self._waits or deadlines[0][1] in self._woken):
             heappop(deadlines)
         due_ms = deadlines[0][0] if deadlines else NEVER_MS
         if due_ms != self.due_ms:
             self.due_ms = due_ms
             self.on_due()
 
-    def set_back(self, by_ms: int, _to_ms: int) -> None:
+    def set_back(self, by_ms: int, to_ms: int) -> None:
         """Let each wait keep its remaining time and its place in line."""
+        self.popped.set_back(by_ms, to_ms)
         self._sum_up()
         for wait in each_of([wait for wait in self._waits.values() if wait.due_ms != NEVER_MS]):
             self._waits[wait.name] = earlier = wait._replace(due_ms=wait.due_ms - by_ms)
@@ -391,13 +437,32 @@ class BlockedClientTable:
 
     def emptied(self, index: int) -> None:
         """Record that a database was flushed."""
+        self.popped.delete_if(lambda origin: origin.db == index)
         self.lost_keys |= {place: None for place in self._places() if place[0] == index}
 
     def swapped(self, left: Database, right: Database) -> None:
         """Record a SWAPDB, which may have filled or removed any awaited key of the two databases."""
+        self.popped.swap(left.index, right.index)
         for place in self._places():
             if place[0] in (left.index, right.index):
                 self.ready[place] = self.lost_keys[place] = None
+
+    def deleted(self, index: int, key: bytes) -> None:
+        """Drop the kept elements of a key that is deleted or overwritten."""
+        self.popped.delete(index, key)
+
+    def renamed(self, index: int, key: bytes, new_index: int, new_key: bytes) -> None:
+        """Let the kept elements of a key follow it."""
+        self.popped.rename(index, key, new_index, new_key)
+
+    def expires(self, db: Database, key: bytes, expiry_ms: int | None) -> None:
+        """Set the expiry time of the kept elements of a key."""
+        self.popped.expires(db.index, key, expiry_ms, db.clock.expired_ms)
+
+    def popped_expiry(self, index: int, key: bytes) -> int | None:
+        """Return the expiry time of the kept elements of a key, or None."""
+        origin = self.popped.find(index, key)
+        return None if origin is None else origin.expiry_ms
 
     def _places(self) -> Iterable[Place]:
         """Return the awaited keys. The order of ``_by_place`` depends on ended waits, which no snapshot has."""
@@ -405,14 +470,16 @@ class BlockedClientTable:
             return self._by_place
         return {(wait.db, key): None for wait in self._waits.values() for key in wait.keys}
 
-    def serve(self, context: Context, spec_for: Callable[[Args], CommandSpec]) -> list[Reply]:
-        """Run the commands of the clients that are blocked on ready keys; return their replies.
+    def serve(self, context: Context, spec_for: Callable[[Args], CommandSpec], term: int) -> list[Reply]:
+        """Run the commands of the clients that are blocked on ready keys, in an entry of a term; return their replies.
 
         Serving one client can make another key ready, as BLMOVE does, so this repeats until no key is ready.
         """
         replies: list[Reply] = []
         db = context.db
-        index, stamp_ms = context.index, context.clock.stamp_ms
+        stamp_ms = context.clock.stamp_ms
+        if self._resumed:
+            self._serve_resumed(context, spec_for, replies)
         while self.ready:
             ready = [*self.ready]
             self.ready.clear()
@@ -421,17 +488,25 @@ class BlockedClientTable:
                     pause()
                     context.db = context.databases[wait.db]
                     value = context.db.get(place[1])
-                    if value is None:
+                    if value is None or (type(value) is List and len(value) <= self._reserved.get(place, 0)):
                         # Earlier clients have emptied the key, so the others stay blocked.
                         break
                     blocking = spec_for(wait.command).blocking
                     assert blocking is not None, f"{wait.command[0]!r} waits for nothing"
                     # Skip a client that needs another type or finds nothing, and try the next one.
-                    if type_of(value).type_name != blocking.type_name or is_null(reply := context.call(wait.command)):
+                    if type_of(value).type_name != blocking.type_name or wait.name in self._woken:
                         continue
-                    replies.append(reply)
-                    self.keep(Given(index, stamp_ms, wait, reply))
-                    self._end_with_repetitions(wait, reply)
+                    if (
+                        blocking.is_move
+                        and context.level >= MOVES_ARE_FINAL
+                        and not wait.name.endswith(of_leader(term))
+                    ):
+                        self._wake(wait)
+                        self.on_wake(wait.name)
+                    elif not is_null(reply := context.call(wait.command)):
+                        replies.append(reply)
+                        self.keep_reply(context, blocking, wait, reply)
+                        self._end_with_repetitions(wait, reply)
         context.db = db
         given = self._given
         is_limited = context.tables.level < POPS_ARE_KEPT_UNTIL_CONFIRMED
@@ -459,8 +534,71 @@ class BlockedClientTable:
         context.db = db
         return replies
 
-    def keep(self, given: Given) -> None:
-        """Keep a reply for the case that it cannot be delivered."""
+    # -- woken moves --------------------------------------------------------------------------------------------------
+
+    def woken(self, name: bytes) -> Wait | None:
+        """Return a wait if it is woken."""
+        return self._waits[name] if name in self._woken else None
+
+    def reserved(self, db: int, key: bytes) -> int:
+        """Return how many elements of a list the running blocking command has to leave to woken moves. Hot path."""
+        if self._reserved and not self._is_resuming and self.may_block():
+            return self._reserved.get((db, key), 0)
+        return 0
+
+    def _wake(self, wait: Wait) -> None:
+        place = wait.db, wait.keys[0]
+        self._woken[wait.name] = None
+        self._reserved[place] = self._reserved.get(place, 0) + 1
+        self._find_due()
+
+    def _end_reservation(self, wait: Wait) -> None:
+        place = wait.db, wait.keys[0]
+        del self._woken[wait.name]
+        self._reserved[place] -= 1
+        if not self._reserved[place]:
+            del self._reserved[place]
+        self.filled(*place)
+
+    def resume(self, name: bytes) -> None:
+        """Have ``serve`` run a move, if it is woken."""
+        if (wait := self.woken(name)) is not None:
+            self._resumed.append(name)
+            self.filled(wait.db, wait.keys[0])
+
+    def _serve_resumed(self, context: Context, spec_for: Callable[[Args], CommandSpec], replies: list[Reply]) -> None:
+        names, self._resumed = self._resumed, []
+        for wait in filter(None, map(self.woken, names)):
+            context.db = context.databases[wait.db]
+            self._is_resuming = True
+            reply = context.call(wait.command)
+            self._is_resuming = False
+            if not is_null(reply):
+                replies.append(reply)
+                self.keep_reply(context, cast("Blocking", spec_for(wait.command).blocking), wait, reply)
+                self._end_with_repetitions(wait, reply)
+            elif wait.request_id and context.request_ids.knows(wait.request_id):
+                # Another attempt of the request has timed out.
+                self.end(wait.name, NULL_ARRAY)
+            else:
+                # A command that does not block has taken the element. The wait has kept its place.
+                self._end_reservation(wait)
+                if wait.due_ms != NEVER_MS:
+                    heappush(self._deadlines, (wait.due_ms, wait.name))
+                    self._find_due()
+
+    # -- kept replies -------------------------------------------------------------------------------------------------
+
+    def keep_reply(
+        self, context: Context, blocking: Blocking, wait: Wait, reply: Reply, *, may_be_delivered: bool = False
+    ) -> None:
+        """Keep the reply of the command that has just run, for the case that it cannot be delivered. Hot path."""
+        origin, clock = None, context.clock
+        if isinstance(reply, list) and blocking.is_pop and context.level >= PUTTING_BACK_FOLLOWS_DELETIONS:
+            origin = self.popped.hold(wait.db, cast("bytes", reply[0]), self.expiry_at_pop, clock.expired_ms)
+        self._keep(Given(context.index, clock.stamp_ms, wait, reply, may_be_delivered, origin))
+
+    def _keep(self, given: Given) -> None:
         if given.wait.name.endswith(OFFERED) and not isinstance(given.reply, ErrorReply):
             self._offers[given.wait.name] = given
             self._digest += given.wait.digest
@@ -476,7 +614,7 @@ class BlockedClientTable:
             # Compiled code does not pass on how the client has spelled the command.
             wait = Wait(name, context.db.index, NEVER_MS, (), [spec.name.encode(), *map(bytes, args[1:])])
             # The leader may send this reply to the client's node ahead of the entry.
-            self._given.append(Given(context.index, context.clock.stamp_ms, wait, reply, may_be_delivered=True))
+            self.keep_reply(context, spec.blocking, wait, reply, may_be_delivered=True)
 
     @property
     def kept(self) -> Sequence[Given]:
@@ -497,14 +635,20 @@ class BlockedClientTable:
 
     def confirm(self, life: bytes, index: int, names: Collection[bytes]) -> None:
         """Drop the kept replies of one node incarnation up to an entry, and those of some further waits."""
-        self._take_kept(
+        for given in self._take_kept(
             lambda given: given.wait.name.startswith(life) and (given.entry <= index or given.wait.name in names)
-        )
+        ):
+            self.popped.release(given.origin)
+
+    def _released(self, replies: list[Given]) -> list[Given]:
+        for given in replies:
+            self.popped.release(given.origin)
+        return replies
 
     def take_replies(self, names: Collection[bytes]) -> list[Given]:
         """Remove and return the kept and offered replies of some waits, the newest first."""
         offers = filter(None, map(self.take_offer, names))
-        return _newest_first([*self._take_kept(lambda given: given.wait.name in names), *offers])
+        return _newest_first([*self._released(self._take_kept(lambda given: given.wait.name in names)), *offers])
 
     @property
     def offer_count(self) -> int:
@@ -513,6 +657,27 @@ class BlockedClientTable:
 
     def take_offer(self, name: bytes) -> Given | None:
         """Remove and return the offered reply of a wait, if there is one."""
+        given = self._pop_offer(name)
+        if given is not None:
+            self.popped.release(given.origin)
+        return given
+
+    def send_offer(self, name: bytes, stamp_ms: int) -> bool:
+        """Replace the offered reply of a wait by a receipt; return whether there was one."""
+        given = self._pop_offer(name)
+        if given is not None and given.origin is not None:
+            self.popped.add_receipt(mark_of(given.wait.db, given.reply), given.origin, stamp_ms + RECEIPT_MS)
+        return given is not None
+
+    def origin_of(self, db: int, reply: Reply) -> Origin | None:
+        """Return the origin of the newest pop with such a reply, if it is still known."""
+        mark = mark_of(db, reply)
+        for given in reversed(self._given):
+            if given.origin is not None and mark_of(given.wait.db, given.reply) == mark:
+                return given.origin
+        return self.popped.receipts[mark][1] if mark in self.popped.receipts else None
+
+    def _pop_offer(self, name: bytes) -> Given | None:
         given = self._offers.pop(name, None)
         if given is not None:
             self._digest -= given.wait.digest
@@ -521,13 +686,17 @@ class BlockedClientTable:
 
     def _in_turn(self, place: Place) -> Iterator[Wait]:
         """Yield each wait on a key once, oldest first, while the caller serves and removes them."""
+        # Woken waits and those that want other data stay. The queue may be long, so it is copied only as far as needed.
+        passed: set[bytes] = set()
         while waits := self._by_place.get(place):
-            first = next(iter(waits.values()))
-            yield first
-            if first.name in waits:
-                # The first wait was not served, so go on with a copy of the queue. Others may want different data.
-                yield from (wait for wait in [*waits.values()][1:] if wait.name in waits)
+            following = [wait for wait in islice(waits.values(), 2 * len(passed) + 1) if wait.name not in passed]
+            if not following:
                 return
+            for wait in following:
+                if wait.name in waits:
+                    yield wait
+                if wait.name in waits:
+                    passed.add(wait.name)
 
     # -- nodes that are gone ------------------------------------------------------------------------------------------
 
@@ -550,20 +719,52 @@ class BlockedClientTable:
             # The index errs upwards, and the node may be alive. It can still report that a client has left.
             self._given += [given._replace(may_be_delivered=True) for given in gone if given.entry <= index]
         offers = [*filter(None, map(self.take_offer, [name for name in self._offers if name.startswith(life)]))]
-        return _newest_first([*(given for given in gone if given.entry > index), *offers])
+        return _newest_first([*self._released([given for given in gone if given.entry > index]), *offers])
+
+    # -- slots that move ----------------------------------------------------------------------------------------------
+
+    def receipts_for(self, slots: Container[int]) -> list[Record]:
+        """Return a receipt for each pop from some slots whose elements may come back."""
+        origins = self.popped.receipts_in(slots)
+        for given in (*self._given, *self._offers.values()):
+            if given.origin is not None and slot_of(given.origin.key) in slots:
+                origins[mark_of(given.wait.db, given.reply)] = given.origin
+        return [[*mark, origin.record()] for mark, origin in origins.items()]
+
+    def forget_origins(self, slots: Container[int]) -> None:
+        """Forget what ``receipts_for`` has returned. The replies stay."""
+
+        def without(given: Given) -> Given:
+            if given.origin is None or slot_of(given.origin.key) not in slots:
+                return given
+            self.popped.release(given.origin)
+            return given._replace(origin=None)
+
+        self.popped.drop_receipts_in(slots)
+        self._given = deque(map(without, self._given))
+        self._offers = {name: without(given) for name, given in self._offers.items()}
+
+    def load_receipt(self, record: Record, due_ms: int) -> None:
+        """Add a record of ``receipts_for``."""
+        db, key, checksum, origin = record
+        mark: Mark = db, key, checksum
+        self.popped.add_receipt(mark, self.popped.load(origin), due_ms)
 
     # -- snapshots and digest -----------------------------------------------------------------------------------------
 
     def records(self) -> list[Record]:
-        """Return one record for each wait in order, for each refused name, and for each kept reply."""
+        """Return one record for each wait in order, and for each woken or refused name, kept reply and receipt."""
         return (
             [_record_of(wait) for wait in self._waits.values()]
+            + [[WOKEN, name] for name in self._woken]
             + [*self._refused]
             + [
                 [given.entry, given.stamp_ms, _record_of(given.wait), encode_replies([given.reply])]
                 + [1] * given.may_be_delivered
+                + ([] if given.origin is None else [given.origin.record()])
                 for given in (*self._given, *self._offers.values())
             ]
+            + [[RECEIPT, due_ms, [*mark, origin.record()]] for mark, (due_ms, origin) in self.popped.receipts.items()]
         )
 
     def load(self, record: Record) -> None:
@@ -571,8 +772,15 @@ class BlockedClientTable:
         match record:
             case bytes(name):
                 self._load_refused(name)
-            case [int(index), int(stamp_ms), list(given_to), bytes(reply), *flag] if flag in ([], [1]):
-                self.keep(Given(index, stamp_ms, _wait_of(given_to), decode_replies(reply)[0], bool(flag)))
+            case [str(kind), bytes(name)] if kind == WOKEN and name in self._waits and name not in self._woken:
+                self._wake(self._waits[name])
+            case [str(kind), int(due_ms), [int(), bytes(), int(), _] as receipt] if kind == RECEIPT:
+                self.load_receipt(receipt, due_ms)
+            case [int(index), int(stamp_ms), list(given_to), bytes(reply), *flag]:
+                origin = self.popped.load(flag.pop()) if flag and isinstance(flag[-1], list) else None
+                if flag not in ([], [1]):
+                    raise ValueError("no kept reply")
+                self._keep(Given(index, stamp_ms, _wait_of(given_to), decode_replies(reply)[0], bool(flag), origin))
             case _:
                 wait = _wait_of(record)
                 if wait.name in self._waits:
@@ -586,6 +794,8 @@ class BlockedClientTable:
         self._deadlines, self.due_ms, self._offers = other._deadlines, other.due_ms, other._offers
         self._digest, self._unsummed = other._digest, other._unsummed
         self.bytes_used, self._queued = other.bytes_used, other._queued
+        self._woken, self._reserved = other._woken, other._reserved
+        self.popped.take(other.popped)
         self.on_use()
         self.on_due()
         self.on_taken()

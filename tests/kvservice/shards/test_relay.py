@@ -400,7 +400,6 @@ def test_blpop_forwarded_to_other_shard_pops_nothing_after_client_or_shard_disco
     [
         ("RPUSH {0} x y", "BLPOP {0} 0", "LLEN {0}"),
         ("RPUSH {0} x y", "BLMPOP 0 1 {0} RIGHT COUNT 2", "LLEN {0}"),
-        ("RPUSH {0} x y", "BLMOVE {0} {{{0}}}2 LEFT LEFT 0", "LLEN {0}"),
         ("ZADD {0} 1 x 2 y", "BZPOPMIN {0} 0", "ZCARD {0}"),
         ("ZADD {0} 1 x 2 y", "BZMPOP 0 1 {0} MAX", "ZCARD {0}"),
     ],

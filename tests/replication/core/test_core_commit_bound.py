@@ -91,3 +91,11 @@ def test_candidate_adopts_a_voters_commit_index_only_if_its_log_has_a_membership
     raft = candidate(Raft("n1", PLAIN, HardState(1, ""), members, log, lambda _count: 0))
     raft.step("n2", VoteReply(2, False, False, 1, 1))
     assert (raft.role, raft.log.committed) == (Role.CANDIDATE, committed)
+
+
+def test_commit_bound_of_a_member_that_is_added_again_covers_what_it_may_have_learned_before():
+    raft = established(node())
+    commit_one(raft)
+    del raft.progress["n3"]
+    leader.add_progress(raft, is_active=False)
+    assert raft.progress["n3"].commit_bound == raft.log.committed == 2

@@ -8,7 +8,6 @@ from unittest.mock import Mock
 import pytest
 
 from kvservice.commands.internal.blocked_clients import DOUBT, UNWAIT_NODE
-from kvservice.dispatch.clients.blocked import RETURNED_SECONDS
 from kvservice.protocol.reply import NULL_ARRAY, Verbatim
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
@@ -90,9 +89,7 @@ def test_element_popped_for_disconnected_blocked_client_is_pushed_back(clients: 
     assert say(clients, "d> LRANGE q 0 -1") == [[b"1", b"2"]]
 
 
-@pytest.mark.parametrize(
-    "command", ["BLPOP q 0", "BRPOP q 0", "BLMOVE q t LEFT RIGHT 0", "BRPOPLPUSH q t 0", "BLMPOP 0 1 q RIGHT COUNT 2"]
-)
+@pytest.mark.parametrize("command", ["BLPOP q 0", "BRPOP q 0", "BLMPOP 0 1 q RIGHT COUNT 2"])
 def test_element_popped_for_client_of_dead_node_is_pushed_back_unless_maybe_delivered(
     clients: Clients, command: str
 ) -> None:
@@ -111,7 +108,6 @@ def test_element_popped_for_client_of_dead_node_is_pushed_back_unless_maybe_deli
     say(clients, "d> RPUSH q 1 2 3")
     other_node(clients, UNWAIT_NODE, b"n2/7/", b"%d" % (index - 1))
     assert say(clients, "d> LRANGE q 0 -1") == [[b"1", b"2", b"3"]]
-    assert say(clients, "d> EXISTS t") == [0]
 
 
 def test_leader_cancels_blocked_clients_of_unreachable_node(clients: Clients) -> None:
@@ -254,22 +250,6 @@ def test_blocked_client_receives_its_element_even_while_its_node_asks_whether_it
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
 
 
-@pytest.mark.parametrize(("late_ms", "waits_s"), [(10, 0), (1000, RETURNED_SECONDS)])
-def test_follower_delays_reply_to_blocked_client_only_if_log_entry_serving_it_arrived_late(
-    clients: Clients, late_ms: int, waits_s: float
-) -> None:
-    node = clients.node
-    say(clients, "a> BLPOP q 0")
-    node.lead("n2", 2)
-    given_ms = node.driver.now_ms
-    clients.pass_ms(late_ms)
-    node.timers.clear()
-    other_node(clients, b"RPUSH", b"q", b"1", stamp_ms=given_ms)
-    assert [seconds for seconds, _ in node.timers] == [waits_s]
-    node.fire_timers()
-    assert clients.peers["a"].taken() == [[b"q", b"1"]]
-
-
 def test_blocked_client_is_still_served_after_its_node_was_wrongly_presumed_dead(clients: Clients) -> None:
     node = clients.node
     say(clients, "a> BLPOP q 0")
@@ -371,7 +351,7 @@ def disconnect(node, workers):
 
 
 @pytest.mark.parametrize("pushes", [["RPUSH q 0 1 2 3 4 5 6 7"], ["RPUSH q 0 1", "RPUSH q 2", "RPUSH q 3 4 5 6 7"]])
-@pytest.mark.parametrize("command", ["BLPOP q 0", "BLMPOP 0 1 q LEFT COUNT 2", "BLMOVE q taken LEFT RIGHT 0"])
+@pytest.mark.parametrize("command", ["BLPOP q 0", "BLMPOP 0 1 q LEFT COUNT 2"])
 def test_elements_popped_for_disconnected_clients_return_in_their_original_order(command, pushes):
     node = FakeNode()
     workers = block_workers(node, command)
@@ -393,4 +373,4 @@ def test_pushing_back_popped_element_is_not_retried_after_key_changes_type():
     for _ in range(5):
         node.run(node.peer(), "PING")
         node.fire_timers()
-    assert sum(payload.count(b"REDAN.GIVE.BACK") for payload in node.payloads()) == 1
+    assert sum(payload.count(b"REDAN.UNWAIT.LEFT") for payload in node.payloads()) == 1

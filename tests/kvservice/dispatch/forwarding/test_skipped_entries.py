@@ -63,7 +63,7 @@ def test_tracking_client_is_told_to_flush_and_monitor_goes_on_when_their_node_in
 
 
 def test_pops_of_these_tests_are_all_that_can_put_elements_back():
-    names = {spec.name for spec in TABLE.specs if spec.blocking is not None and spec.blocking.give_back is not None}
+    names = {spec.name for spec in TABLE.specs if spec.blocking is not None and spec.blocking.is_pop}
     assert names == {pop.split()[0].lower() for pop in POPS}
 
 
