@@ -55,7 +55,7 @@ from kvservice.state_machine.tables.blocked_clients import (
     is_null,
     wait_for,
 )
-from kvservice.state_machine.tables.popped_keys import Origin
+from kvservice.state_machine.tables.popped_keys import Origin, mark_of
 from kvservice.state_machine.tables.shards import ShardTable
 
 PREFIX: Final = b"REDAN.WAIT."
@@ -251,9 +251,9 @@ def _put_back(table: CommandTable, context: Context, given: Given) -> bool:
         return False
     if origin is None and not _is_here(table, context, wait.command):
         return False
-    if origin is None and blocking.is_pop and isinstance(given.reply, list):
+    if origin is None and waits.popped.receipts and isinstance(given.reply, list):
         # The slot may have moved away and back.
-        origin = waits.origin_of(wait.db, given.reply)
+        origin = waits.popped.origin_of(mark_of(wait.db, given.reply))
     waits.on_take_back(wait.name)
     context.db = context.databases[wait.db]
     # If the key has another type by now, there is nowhere to put the elements.

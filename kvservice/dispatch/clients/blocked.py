@@ -553,22 +553,34 @@ class BlockedClients:
         # An entry of an earlier term that declares this node dead may not be committed yet.
         is_known = node.has_commit_of_term and not (node.is_restoring or node.has_inherited_entries)
         lag = node.lag_entries if is_known else None
+        # Nothing waits for a disk that hangs, because the node may not count as cut off.
+        unsynced = 0 if node.is_disk_hung else node.unsynced_entries
         due: Sequence[bytes] = ()
         if lag is None:
             names = ()
             index = 0
-        elif not lag and not node.unsynced_entries:
+        elif not lag and not unsynced:
             due, names = [*self._late], ()
-        elif node.applied_index - node.unsynced_entries >= index:
+        elif node.applied_index - unsynced >= index:
             # Under load a follower may never catch up, so a reply waits only for the entries that are committed now.
             due, names = names, [*self._late]
             index = node.applied_index + lag
         late = {name: self._late.pop(name) for name in due if name in self._late and name not in self._unfenced}
         if self._late:
-            seconds = SYNC_SECONDS if lag == 0 and node.unsynced_entries else LATE_SECONDS
+            seconds = SYNC_SECONDS if lag == 0 and unsynced else LATE_SECONDS
             self._timers.after(seconds, partial(self._answer_late, names, index))
         for name, reply in late.items():
+            if node.is_disk_hung and node.unsynced_entries:
+                self._send_away(name, reply)
             self._answer(name, reply)
+
+    def _send_away(self, name: bytes, reply: Reply) -> None:
+        """Close the session of a client whose popped elements this node cannot deliver, so that they are put back."""
+        if name in self.in_front:
+            self.in_front[name].hand_over()
+        if (client := self._clients.get(name)) is not None and self.undelivered.has_popped(client.args, reply):
+            client.has_left = True
+            client.session.close(after_replies=False)
 
     def _taken_back(self, name: bytes) -> None:
         """Discard a reply that was not delivered yet, because its element has been pushed back."""

@@ -675,7 +675,7 @@ class BlockedClientTable:
         for given in reversed(self._given):
             if given.origin is not None and mark_of(given.wait.db, given.reply) == mark:
                 return given.origin
-        return self.popped.receipts[mark][1] if mark in self.popped.receipts else None
+        return self.popped.origin_of(mark)
 
     def _pop_offer(self, name: bytes) -> Given | None:
         given = self._offers.pop(name, None)

@@ -167,6 +167,10 @@ class PoppedKeys:
         if len(self.receipts) > RECEIPTS_MAX:
             self._drop_receipt(next(iter(self.receipts)))
 
+    def origin_of(self, mark: Mark) -> Origin | None:
+        """Return the origin of a receipt, if there is one."""
+        return self.receipts[mark][1] if mark in self.receipts else None
+
     def _drop_receipt(self, mark: Mark) -> None:
         if mark in self.receipts:
             self.release(self.receipts.pop(mark)[1])

@@ -334,6 +334,7 @@ class EntriesOfLevel4(Entries):
             "redan.offer.send": lambda: [b"REDAN.OFFER.SEND", self._offered()],
             "redan.offer.return": lambda: [b"REDAN.OFFER.RETURN", self._offered()],
             "redan.unwait.left": lambda: [b"REDAN.UNWAIT.LEFT", self._recent(self._waits), self._recent(self._waits)],
+            "redan.resume": self._resume,
             "redan.delivered": lambda: [
                 b"REDAN.DELIVERED",
                 self.pick(LIVES),
@@ -349,6 +350,11 @@ class EntriesOfLevel4(Entries):
             "redan.import.close": lambda: [b"REDAN.IMPORT.CLOSE", b"source", self._unique(), b"0"],
             "redan.import.end": lambda: [b"REDAN.IMPORT.END", b""],
         }
+
+    def _resume(self):
+        waits = self.machine.ready_keys.waits
+        woken = [wait.name for wait in waits.all() if waits.woken(wait.name)]
+        return [b"REDAN.RESUME", self._recent(woken or self._waits), *LISTS]
 
     def _progress(self):
         running = self.machine.imports.running

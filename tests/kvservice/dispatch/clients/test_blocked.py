@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import random
-from unittest.mock import Mock
 
 import pytest
 
-from kvservice.commands.internal.blocked_clients import DOUBT, UNWAIT_NODE
+from kvservice.commands.internal.blocked_clients import DELIVERED, DOUBT, UNWAIT_NODE
 from kvservice.protocol.reply import NULL_ARRAY, Verbatim
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
@@ -75,6 +74,7 @@ def test_memory_for_tracking_blocked_clients_is_released_when_last_one_is_served
     say(clients, "a> BLPOP q 0")
     assert clients.node.machine.databases[0].blocked_clients is not None
     say(clients, "d> RPUSH q 1")
+    other_node(clients, DELIVERED, clients.node.replica.ids.incarnation, b"%d" % clients.node.machine.index)
     assert clients.node.machine.databases[0].blocked_clients is None
     assert waits_of(clients.node).bytes_used == 0
 
@@ -202,26 +202,6 @@ def test_blpop_in_flight_at_leader_loss_is_answered_if_it_was_applied_and_resent
     assert b.taken() == []
     say(clients, "d> RPUSH q 2")
     assert b.taken() == [[b"q", b"2"]]
-
-
-@pytest.mark.parametrize("has_left", [False, True])
-def test_element_that_a_former_leader_has_popped_is_not_lost_if_its_log_then_stands_still(has_left: bool) -> None:
-    clients = Clients()
-    node = clients.node
-    say(clients, "d> RPUSH q 1")
-    node.send(worker := Peer(901), "BLPOP q 0")
-    node.turn()
-    entry, batch = node.driver.queued.popleft()
-    node.replica.runner.refused(batch, LOST)
-    node.lead("n2", 2)
-    node.driver.lag_entries = 1
-    if has_left:
-        node.connections.disconnected(worker)
-    put_back = node.replica.blocked.undelivered.put_back = Mock()
-    node.replica.runner.apply(entry, None)
-    waits_of(node).on_taken()
-    assert [*worker.taken(), *(call.args[2] for call in put_back.call_args_list)] == [[b"q", b"1"]]
-    assert put_back.called == has_left
 
 
 def test_follower_serves_blocked_client_from_its_own_log_after_catching_up(clients: Clients) -> None:

@@ -206,6 +206,14 @@ def test_follower_delivers_an_element_only_once_its_disk_has_the_entry():
     assert worker.taken() == [[b"q", b"job"]]
 
 
+def test_follower_whose_disk_hangs_sends_its_client_away_and_puts_the_element_back():
+    scene = Scene()
+    worker, driver = scene.pop(), scene.follower.driver
+    driver.unsynced_entries, driver.is_disk_hung = 1, True
+    scene.run("RPUSH q job")
+    assert (worker.is_closed, worker.taken(), scene.run("LRANGE q 0 -1")) == (True, [], [[b"job"]])
+
+
 def stall(scene):
     pass_ms(scene, OLD_MS)
 
