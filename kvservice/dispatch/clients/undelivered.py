@@ -99,11 +99,11 @@ class UndeliveredElements:
 
     def flush(self) -> None:
         """Send the collected elements now."""
-        popped, self._popped = self._popped[::-1], []
+        popped, self._popped = self._popped, []
         self._awaited.clear()
         if names := [each.name for each in popped if each.name]:
             self.withdraw(names)
-        self._push([each for each in popped if not each.name])
+        self._push([each for each in reversed(popped) if not each.name])
 
     def withdraw(self, waits: list[bytes]) -> None:
         """Have the log end abandoned waits and put back what they have popped. The caller ignores their replies."""
