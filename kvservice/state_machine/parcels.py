@@ -197,19 +197,26 @@ def put_in(context: Context, chunks: Iterable[bytes], *, has_slots: bool) -> Non
             # the safe side.
             shift_ms = context.clock.stamp_ms - fields[0]
             forgotten_ms = fields[1] and fields[1] + shift_ms
-        elif kind == "held":
-            request_id, arguments, reply, slot = fields
-            tables.of(HeldReplies).add(request_id, arguments, reply, slot, context.clock.stamp_ms)
         elif kind == "retried":
             for request_id, slot in fields[0]:
                 retries.note_retried(request_id, slot)
-        elif kind == "popped":
-            tables.of(BlockedClientTable).load_receipt(fields[0], context.clock.stamp_ms + RECEIPT_MS)
-        elif kind == "script":
-            tables.of(Scripts).load(fields[0])
-        elif kind == "library" and is_new:
-            tables.of(Libraries).load(fields[0])
+        elif kind != "library" or is_new:
+            _load_record(context, kind, fields)
     retries.note_forgotten(forgotten_ms)
+
+
+def _load_record(context: Context, kind: str, fields: list[Any]) -> None:
+    """Load a frame that is one record of a table."""
+    tables, stamp_ms = context.tables, context.clock.stamp_ms
+    if kind == "held":
+        request_id, arguments, reply, slot = fields
+        tables.of(HeldReplies).add(request_id, arguments, reply, slot, stamp_ms)
+    elif kind == "popped":
+        tables.of(BlockedClientTable).load_receipt(fields[0], stamp_ms + RECEIPT_MS)
+    elif kind == "script":
+        tables.of(Scripts).load(fields[0])
+    elif kind == "library":
+        tables.of(Libraries).load(fields[0])
 
 
 def _decoded(chunks: Iterable[bytes]) -> Iterator[Frame]:
