@@ -143,8 +143,8 @@ type KVServiceClient interface {
 	// Streams all keys, with the same guarantee as Scan. The server scans only as fast as the client reads.
 	ScanStream(ctx context.Context, in *ScanStreamRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ScanStreamResponse], error)
 	// Reads the keys in a range or with a prefix in bytewise order, one page per call. A key that exists from the first
-	// page to the last is returned exactly once. On the first such call, a node builds a sorted index of its keys. It
-	// drops the index after an hour without use.
+	// page to the last is returned exactly once. On the first such call, a node with room for it builds a sorted index of
+	// its keys. It drops the index after an hour without use.
 	Range(ctx context.Context, in *RangeRequest, opts ...grpc.CallOption) (*RangeResponse, error)
 	// Atomically deletes the keys in a range or with a prefix, whatever their type.
 	DeleteRange(ctx context.Context, in *DeleteRangeRequest, opts ...grpc.CallOption) (*DeleteRangeResponse, error)
@@ -905,8 +905,8 @@ type KVServiceServer interface {
 	// Streams all keys, with the same guarantee as Scan. The server scans only as fast as the client reads.
 	ScanStream(*ScanStreamRequest, grpc.ServerStreamingServer[ScanStreamResponse]) error
 	// Reads the keys in a range or with a prefix in bytewise order, one page per call. A key that exists from the first
-	// page to the last is returned exactly once. On the first such call, a node builds a sorted index of its keys. It
-	// drops the index after an hour without use.
+	// page to the last is returned exactly once. On the first such call, a node with room for it builds a sorted index of
+	// its keys. It drops the index after an hour without use.
 	Range(context.Context, *RangeRequest) (*RangeResponse, error)
 	// Atomically deletes the keys in a range or with a prefix, whatever their type.
 	DeleteRange(context.Context, *DeleteRangeRequest) (*DeleteRangeResponse, error)

@@ -3020,8 +3020,8 @@ pub mod kv_service_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Reads the keys in a range or with a prefix in bytewise order, one page per call. A key that exists from the first
-        /// page to the last is returned exactly once. On the first such call, a node builds a sorted index of its keys. It
-        /// drops the index after an hour without use.
+        /// page to the last is returned exactly once. On the first such call, a node with room for it builds a sorted index of
+        /// its keys. It drops the index after an hour without use.
         pub async fn range(
             &mut self,
             request: impl tonic::IntoRequest<super::RangeRequest>,
@@ -4311,8 +4311,8 @@ pub mod kv_service_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
         /// Reads the keys in a range or with a prefix in bytewise order, one page per call. A key that exists from the first
-        /// page to the last is returned exactly once. On the first such call, a node builds a sorted index of its keys. It
-        /// drops the index after an hour without use.
+        /// page to the last is returned exactly once. On the first such call, a node with room for it builds a sorted index of
+        /// its keys. It drops the index after an hour without use.
         async fn range(
             &self,
             request: tonic::Request<super::RangeRequest>,

@@ -410,8 +410,8 @@ class KVServiceServicer:
 
     def Range(self, request, context):
         """Reads the keys in a range or with a prefix in bytewise order, one page per call. A key that exists from the first
-        page to the last is returned exactly once. On the first such call, a node builds a sorted index of its keys. It
-        drops the index after an hour without use.
+        page to the last is returned exactly once. On the first such call, a node with room for it builds a sorted index of
+        its keys. It drops the index after an hour without use.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
