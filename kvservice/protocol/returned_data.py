@@ -17,9 +17,11 @@ ONE_VALUE: Final = frozenset(
 )  # fmt: skip
 ONE_VALUE_WITHOUT_COUNT: Final = frozenset(("lpop", "rpop", "spop", "zpopmin", "zpopmax"))
 WRITES_WITH_MANY_VALUES: Final = frozenset(
-    ("hgetex", "hgetdel", "lmpop", "blmpop", "zmpop", "bzmpop", "xreadgroup", "xclaim", "xautoclaim", "sort",
-     "georadius", "georadiusbymember", "pfdebug", "json.arrpop", "json.numincrby", "json.nummultby")
+    ("hgetex", "hgetdel", "lmpop", "blmpop", "zmpop", "bzmpop", "xreadgroup", "xclaim", "xautoclaim", "pfdebug",
+     "json.arrpop", "json.numincrby", "json.nummultby")
 )  # fmt: skip
+WRITES_THAT_MAY_STORE: Final = frozenset(("sort", "georadius", "georadiusbymember"))
+"""They return many values, or store them at a second key."""
 READS_WITHOUT_DATA: Final = frozenset(
     ("strlen", "getbit", "bitcount", "bitpos", "bitfield_ro", "digest", "hexists", "hstrlen", "hlen", "httl", "hpttl",
      "hexpiretime", "hpexpiretime", "scard", "sismember", "smismember", "sintercard", "llen", "zcard", "zscore",
@@ -29,22 +31,24 @@ READS_WITHOUT_DATA: Final = frozenset(
      "pubsub|shardnumsub", "ping", "echo", "time")
 )  # fmt: skip
 """Their replies are about as long as their arguments. Any other read counts as returning data."""
+_WRITES_WITH_DATA: Final = ONE_VALUE | ONE_VALUE_WITHOUT_COUNT | WRITES_WITH_MANY_VALUES | WRITES_THAT_MAY_STORE
 LITTLE_BYTES: Final = 1024 * 1024
 """The reply to a read of packed elements takes up to a hundred times their stored size."""
 LITTLE_BYTES_PER_COMMAND: Final = 4096
 
 
-def always_returns_data(spec: CommandSpec) -> bool:
-    """Return whether a command returns stored data whatever its options are."""
-    name = spec.name
+def may_return_data(spec: CommandSpec) -> bool:
+    """Return whether a command returns stored data, at least without options. SET does only with one."""
     if spec.is_write:
-        return name in ONE_VALUE or name in ONE_VALUE_WITHOUT_COUNT or name in WRITES_WITH_MANY_VALUES
-    return spec.is_data and name not in READS_WITHOUT_DATA
+        return spec.name in _WRITES_WITH_DATA
+    return spec.is_data and spec.name not in READS_WITHOUT_DATA
 
 
 def returns_data(spec: CommandSpec, args: Args) -> bool:
     """Return whether a command that is no wrapper may return stored data."""
-    return always_returns_data(spec) or (spec.name == "set" and len(args) > 3 and b"GET" in map(bytes.upper, args[3:]))
+    if spec.name == "set":
+        return len(args) > 3 and b"GET" in map(bytes.upper, args[3:])
+    return len(spec.keys_of(args)) == 1 if spec.name in WRITES_THAT_MAY_STORE else may_return_data(spec)
 
 
 def _returns_one_value(spec: CommandSpec, args: Args) -> bool:

@@ -43,7 +43,7 @@ class ReadyKeys:
         self.is_serving = False
         """Whether the running command is that of a blocked client."""
         self.waits = context.tables.of(BlockedClientTable)
-        self.waits.on_use = self._attach_to_databases
+        self.waits.on_use = self.waits.popped.on_use = self._attach_to_databases
         self.waits.is_order_shared = lambda: context.tables.level >= BLOCKED_CLIENTS_HAVE_ONE_ORDER
         self.waits.may_block = self._is_alone
 

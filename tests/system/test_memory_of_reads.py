@@ -11,7 +11,7 @@ import pytest
 
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
-from kvservice.protocol.returned_data import always_returns_data
+from kvservice.protocol.returned_data import may_return_data
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.harness.sizes import nightly
 
@@ -146,7 +146,7 @@ def test_every_read_that_returns_data_is_tried():
     tried = {TABLE.spec_for(words(line)).name for _, lines in READS.values() for line in lines}
     # A script has its own limit on memory.
     reads = [spec for spec in TABLE.with_subcommands() if not (spec.is_write or spec.is_script or spec.subcommands)]
-    assert {spec.name for spec in reads if always_returns_data(spec)} - tried == {"dump", *WITHOUT_KEYS}
+    assert {spec.name for spec in reads if may_return_data(spec)} - tried == {"dump", *WITHOUT_KEYS}
 
 
 @pytest.mark.parametrize("count", [100_000, *nightly(1_000_000)])

@@ -202,7 +202,7 @@ class BlockedClientTable:
         self._resumed: list[bytes] = []
         """Those that ``serve`` is about to run. Empty between entries."""
         self._is_resuming = False
-        self.popped: Final = PoppedKeys(lambda: self.on_use())  # The callback is assigned later.
+        self.popped: Final = PoppedKeys()
         self.popped_keys: Container[bytes] = self.popped.origins
         self.expiry_at_pop: int | None = None
         """The expiry time that the key of the last blocking pop had, which the pop may have removed with the key."""
@@ -227,7 +227,7 @@ class BlockedClientTable:
         self.may_block: Callable[[], bool] = unconnected(lambda: False)
         """Returns whether the running command is in an entry, and not part of a transaction or script."""
         self.on_use: Callable[[], None] = unconnected()
-        """Called when the waits or ``popped_keys`` become empty or non-empty."""
+        """Called when the waits become empty or non-empty."""
         self.on_wake: Callable[[bytes], None] = unconnected()
         """Called with the name of each wait that is woken."""
         self.on_due: Callable[[], None] = unconnected()

@@ -23,6 +23,7 @@ import google_crc32c
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import Reply
 from kvservice.state_machine.tables.registry import Record, checksum_of
+from replication.wiring import unconnected
 
 RECEIPT_MS: Final = 60_000
 """Twice as long as a shard waits for a silent node of another shard."""
@@ -64,9 +65,9 @@ class Origin:
 class PoppedKeys:
     """The origins and receipts of one state."""
 
-    def __init__(self, on_use: Callable[[], None]) -> None:
-        # on_use: called when ``origins`` becomes empty or non-empty.
-        self._on_use = on_use
+    def __init__(self) -> None:
+        self.on_use: Callable[[], None] = unconnected()
+        """Called when ``origins`` becomes empty or non-empty."""
         self.origins: Final[dict[bytes, dict[int, Origin]]] = {}
         """Those that are not deleted, by key and database."""
         self.receipts: OrderedDict[Mark, tuple[int, Origin]] = OrderedDict()
@@ -106,7 +107,7 @@ class PoppedKeys:
         was_empty = not self.origins
         self.origins.setdefault(origin.key, {})[origin.db] = origin
         if was_empty:
-            self._on_use()
+            self.on_use()
 
     def _remove(self, origin: Origin) -> None:
         by_db = self.origins[origin.key]
@@ -114,7 +115,7 @@ class PoppedKeys:
         if not by_db:
             del self.origins[origin.key]
             if not self.origins:
-                self._on_use()
+                self.on_use()
 
     # -- what happens to keys -----------------------------------------------------------------------------------------
 

@@ -11,7 +11,13 @@ from kvservice.protocol.returned_data import has_short_replies, returns_data
 from tests.harness.inprocess import InProcess
 from tests.kvservice.commands.declared_keys import SPECS, calls_of, stores_before
 
-LISTS = ("ONE_VALUE", "ONE_VALUE_WITHOUT_COUNT", "WRITES_WITH_MANY_VALUES", "READS_WITHOUT_DATA")
+LISTS = (
+    "ONE_VALUE",
+    "ONE_VALUE_WITHOUT_COUNT",
+    "WRITES_WITH_MANY_VALUES",
+    "WRITES_THAT_MAY_STORE",
+    "READS_WITHOUT_DATA",
+)
 LONG = b"v" * 5000
 LONG_VALUES = [
     [b"SET", LONG], [b"RPUSH", LONG], [b"SADD", LONG], [b"ZADD", b"1", LONG], [b"HSET", b"a", LONG],

@@ -284,7 +284,7 @@ def test_follower_sizes_parts_of_scripts_by_the_time_that_the_leader_reports(is_
     cluster.settle()
     follower, stream = cluster.nodes["n2"], link_from(cluster, "n2").stream
     follower.replica.pipeline_parts.measured_ns = lambda _session, work_ns: work_ns if work_ns < 10**9 else 4 * PART_NS
-    stream.answered = lambda call_id, replies, _work_ns: stream._put(call_id, replies, 10**9 if is_reported else 0)
+    stream.answered = lambda call, replies, _work_ns: stream._put(call.id, replies, 10**9 if is_reported else 0)
     follower.connections.submit(client := pipelining_peer(follower), [SCRIPT] * 100, None)
     sizes = []
     while len(sizes) < 2:

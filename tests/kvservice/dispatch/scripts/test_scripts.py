@@ -495,7 +495,7 @@ def test_memory_error_in_command_between_scripts_fails_only_that_command(monkeyp
     peer = node.peer()
     node.send(peer, "EVAL up 1 n", "GET n", "EVAL up 1 n")
     run_one_entry(node)
-    assert texts(peer.taken()) == [1, "ERR internal error in 'get': MemoryError; the command was not applied", 2]
+    assert texts(peer.taken()) == [1, "OOM the node has run out of memory; nothing was done", 2]
 
 
 def test_transaction_rejected_because_its_scripts_write_too_much_unwatches_its_keys() -> None:
