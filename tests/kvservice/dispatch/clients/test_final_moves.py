@@ -43,9 +43,10 @@ def test_job_for_a_worker_on_a_dead_node_goes_to_the_next_worker_only(move, read
     block(scene, move)
     second = block(scene, "BLMOVE q theirs LEFT RIGHT 0", "n3")
     scene.stand_still()
-    found = scene.run("LRANGE mine 0 -1") if reads_first else None
+    if reads_first:
+        assert scene.run("LRANGE mine 0 -1") == [[]]
     scene.run("RPUSH q job")
-    assert (found or scene.run("LRANGE mine 0 -1"), second.taken()) == ([[]], [])
+    assert (scene.run(*LISTS), second.taken()) == ([[b"job"], []], [])
     declare_dead(scene)
     assert (scene.run(*LISTS, "LRANGE theirs 0 -1"), second.taken()) == ([[], [], [b"job"]], [b"job"])
 
