@@ -118,7 +118,7 @@ SHARDS_OFFSET_INDEXES: Final = 8
 # -- level 9 -----------------------------------------------------------------------------------------------------------
 
 MOVES_ARE_FINAL: Final = 9
-"""The element that a blocking move took for a client which has gone is moved back."""
+"""The element that a blocking move took for a client which has gone is moved back, and any push serves a move."""
 PUTTING_BACK_FOLLOWS_DELETIONS: Final = 9
 """A popped element is put back although its key has been deleted, flushed or has expired since."""
 REPLIES_ARE_HELD_FOR_RETRIES: Final = 9

@@ -292,8 +292,10 @@ class BlockedClients:
                 self.undelivered.wait_abandoned(client.name)
                 self._withdraw_later()
             if client.is_move and client.request is not None:
-                # What is still waiting for a leader must not move an element long after the client has gone.
+                # What still waits for a leader or a pause must not move an element long after the client has gone.
                 client.request.due_s = 0.0
+                if client.request.holds:
+                    client.request.close()
             if self._table.woken(client.name) is not None:
                 self._timers.soon(self._withdraw)
             # If the command is still in flight, ``_note_waiting`` ends the wait once it has begun. For a move, that is
@@ -585,7 +587,7 @@ class BlockedClients:
     def _taken_back(self, name: bytes) -> None:
         """Discard a reply that was not delivered yet, because its element has been pushed back."""
         if name in self._clients or name in self.in_front:
-            self._late[name] = LEFT
+            self._answer_when_caught_up(name, LEFT)
 
     def _answer(self, name: bytes, reply: Reply) -> None:
         if (in_front := self.in_front.get(name)) is not None:

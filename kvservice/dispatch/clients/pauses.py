@@ -17,10 +17,11 @@ from kvservice.protocol.table import CommandSpec
 NEVER_PAUSED: Final = frozenset(
     {
         "redan.settings", "redan.user", "redan.default.user", "redan.users",
-        "redan.shard.version", "redan.shard.plan", "redan.shard.read",
+        "redan.shard.version", "redan.shard.plan", "redan.shard.read", "redan.unwait",
     }
 )  # fmt: skip
-"""The internal commands that change settings and users on all shards. CONFIG SET and ACL work during a pause."""
+"""The internal commands that change settings and users on all shards, because CONFIG SET and ACL work during a pause.
+And the end of a wait, or a push that the pause has held would serve a client that has left meanwhile."""
 
 
 class Pauses:

@@ -484,6 +484,9 @@ class BlockedClientTable:
             ready = [*self.ready]
             self.ready.clear()
             for place in ready:
+                if self._reserved.get(place) == len(self._by_place.get(place, ())):
+                    # All its waits are woken. Each of them makes the key ready again when it is resumed.
+                    continue
                 for wait in self._in_turn(place):
                     pause()
                     context.db = context.databases[wait.db]

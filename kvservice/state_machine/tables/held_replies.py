@@ -18,6 +18,7 @@ import google_crc32c
 from kvservice.state_machine.behaviour_levels import REPLIES_ARE_HELD_FOR_RETRIES
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.state_machine.tables.voter_memory import VoterMemoryTable
+from kvservice.structures.untracked import untracked
 
 HELD_MS: Final = 20_000
 """A retry that is sent after 15 s still has to reach the log."""
@@ -84,7 +85,7 @@ class HeldReplies:
     def _append(self, held: HeldReply) -> None:
         if not self.by_id:
             self.due_ms = held.due_ms
-        self.by_id[held.request_id] = held
+        self.by_id[held.request_id] = untracked(held)
         self.size_bytes += held.cost
         self.digest += held.digest
 

@@ -72,7 +72,7 @@ GROWING = {
 TABLES_WITHOUT_DATA = {
     "feature level", "settings of the cluster", "databases", "clocks", "memory of the voters", "shard", "users",
     "last backups", "running import", "indexes", "scripts", "libraries", "who listens to keys",
-    "waiting clients", "watched keys", "subscriptions", "retries",
+    "waiting clients", "watched keys", "subscriptions", "retries", "held replies",
 }  # fmt: skip
 """These grow with the configuration or with the connected clients, up to a fixed limit."""
 

@@ -7,6 +7,7 @@ from kvservice.dispatch.clients.blocked import WITHDRAW_SECONDS
 from kvservice.protocol.reply import NULL_ARRAY
 from kvservice.state_machine.behaviour_levels import MOVES_ARE_FINAL
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
+from tests.harness.work import steps_of
 from tests.kvservice.dispatch.forwarding.test_follower_behind import Scene, change_leader
 from tests.kvservice.dispatch.forwarding.test_outdated_node_state import install_snapshot
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
@@ -60,6 +61,35 @@ def test_move_that_its_node_has_sent_is_not_undone(move, event):
     worker = block(scene, move)
     declare_dead(scene) if event == "dies" else scene.send_away(worker)
     assert scene.run(*LISTS) == [[], [b"job"]]
+
+
+@pytest.mark.parametrize("name", ["n1", "n2"], ids=["leader", "follower"])
+def test_worker_that_leaves_during_a_client_pause_moves_nothing_after_it(name):
+    scene = Scene()
+    worker, paused, leader = block(scene, name=name), scene.cluster.nodes[name], scene.cluster.nodes["n1"]
+    paused.send(paused.peer(), "CLIENT PAUSE 60000 WRITE")
+    scene.pass_time(0.2)
+    leader.send(leader.peer(), "RPUSH q job")
+    scene.cluster.settle()
+    leave(scene, worker, name)
+    scene.pass_time(2 * WITHDRAW_SECONDS)
+    assert paused.replica.pauses.is_client_pause
+    paused.send(paused.peer(), "CLIENT UNPAUSE")
+    scene.pass_time(2 * WITHDRAW_SECONDS)
+    assert scene.run(*LISTS) == [[b"job"], []]
+
+
+def test_work_to_resume_woken_moves_grows_no_faster_than_their_number():
+    def steps_for(count):
+        scene = Scene()
+        for _ in range(count):
+            scene.follower.send(scene.follower.peer(), MOVE)
+        scene.cluster.settle()
+        steps = steps_of(lambda: scene.run(f"RPUSH q{' job' * (count + 1)}"))
+        assert scene.run("LLEN mine") == [count]
+        return steps
+
+    assert steps_for(80) < 2.2 * steps_for(40)
 
 
 def test_move_that_the_leader_has_served_is_not_undone_when_its_client_leaves():
