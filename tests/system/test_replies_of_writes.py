@@ -1,7 +1,7 @@
 """With the chart's memory, a call that has written gets its replies whole, or is refused and changes nothing."""
 
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import grpc
 import pytest
@@ -12,6 +12,7 @@ from tests.harness.cluster_processes import DEFAULT_ELECTION_TIMEOUT, ClusterPro
 from tests.harness.process import TIMEOUT_S
 from tests.harness.shard_processes import ShardProcesses
 from tests.harness.sizes import first_in_ci
+from tests.harness.waiting import until
 from tests.system.test_long_pipelines import CHART, MB
 from tests.system.test_memory_of_reads import status_bytes
 
@@ -104,8 +105,16 @@ def test_workers_that_pop_40_mb_each_at_the_same_time_get_all_jobs(route):
     keys = lists_of_jobs(node, tag, 4, 400)
 
     def pop(key):
-        with node.client() as client:
-            return client.lpop(key, 400).count(JOB)
+        jobs = []
+
+        def has_run():
+            # A link between shards refuses further commands while it has 64 MiB to send.
+            with suppress(redis.exceptions.TryAgainError), node.client() as client:
+                jobs.extend(client.lpop(key, 400))
+            return jobs
+
+        until(has_run)
+        return jobs.count(JOB)
 
     with ThreadPoolExecutor(4) as pool:
         assert [*pool.map(pop, keys)] == [400] * 4
