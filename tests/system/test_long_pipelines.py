@@ -253,6 +253,8 @@ def test_client_that_never_reads_is_evicted_to_make_room_for_a_pipeline(node):
     with connected(node) as idle, connected(node) as peer:
         send(idle, request)
         send(peer, request)
+        # A client that reads at once would free its share before the other one counts as stalled.
+        node.wait_for_events("buffers_full")
         assert_receives(peer, replies)
         assert [line["address"] for line in node.wait_for_events("buffers_full")] == [
             "{}:{}".format(*idle.getsockname())
