@@ -233,7 +233,7 @@ class KeyValueService:
 
     def txn(self, request: kv_pb2.TxnRequest, caller: Caller) -> Steps[Fields]:
         """Evaluate comparisons and run the success or failure commands, atomically."""
-        command = txn(request, self._config, self._backend.table)
+        command = txn(request, self._config, self._backend.table, self._backend.machine.level)
         reply = succeeded((yield caller.once(request, command)))
         has_held, values = list_of(reply)
         return {"succeeded": has_held, "values": values}

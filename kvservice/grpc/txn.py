@@ -43,7 +43,7 @@ VERSION_WORDS: Final = {kv_pb2.COMPARE_RESULT_UNSPECIFIED: VERSION, kv_pb2.COMPA
 """Versions are assigned when a key is read, not when it changes, so ordering them would be meaningless."""
 
 
-def txn(request: kv_pb2.TxnRequest, config: Config, table: CommandTable) -> Args:
+def txn(request: kv_pb2.TxnRequest, config: Config, table: CommandTable, level: int) -> Args:
     """Return the command that does what a request asks for. Raise InvalidField."""
     for field, count in (
         ("compare", len(request.compare)),
@@ -60,7 +60,7 @@ def txn(request: kv_pb2.TxnRequest, config: Config, table: CommandTable) -> Args
         _commands(commands, field, config, table, specs)
         for field, commands in (("success", request.success), ("failure", request.failure))
     ]
-    return composed(comparisons, specs, *branches)
+    return composed(comparisons, specs, branches[0], branches[1], level)
 
 
 def _comparison(compare: kv_pb2.Compare, field: str, config: Config) -> Comparison:

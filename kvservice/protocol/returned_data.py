@@ -60,6 +60,11 @@ def _may_enlarge(spec: CommandSpec) -> bool:
     return spec.sizes_after is not None or spec.moves_data or spec.makes_collection
 
 
+def needs_entry(specs: Sequence[CommandSpec]) -> bool:
+    """Return whether a command may find the keys that it changes by itself, or otherwise cannot run on a draft."""
+    return any(spec.name.startswith(("redan.", "ft.dropindex")) for spec in specs)
+
+
 def has_short_replies(
     specs: Sequence[CommandSpec], commands: Sequence[Args], size_at: Callable[[bytes], int] | None = None
 ) -> bool:

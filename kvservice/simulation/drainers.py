@@ -26,6 +26,7 @@ from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.state import CONFIG
 from kvservice.state_machine.tables.request_ids import prefix_for
 from kvservice.state_machine.tables.retries import as_retry
+from replication.feature_level import NEWEST_LEVEL
 
 RULE: Final = "what is removed is returned"
 TAG: Final = b"{drained}"
@@ -137,7 +138,7 @@ class Drainer(Client):
         if self._route == "id":
             [command] = self._random.choice((_pop, _script))(key, count)
         else:
-            command = [*txn.composed([], [*map(TABLE.spec_for, inside)], inside, [])]
+            command = [*txn.composed([], [*map(TABLE.spec_for, inside)], inside, [], NEWEST_LEVEL)]
         if self._route == "TXN":
             return [command]
         request_id = prefix_for(self.name.encode()) + b"%d" % self._request_number

@@ -462,7 +462,7 @@ class Machine:
         """Charge a reply that may be large to the budget; return it, or an error if it cannot be kept."""
         if spec.is_write:
             self.digests.answered((reply,))
-            if self.replies.left < 0 and not self.replies.extend() and self.replies.must_drop:
+            if self.replies.left < 0 and not self.replies.extend():
                 if self.replies.expects_long:
                     self.discard_long_reply(spec, reply)
                 return DROPPED

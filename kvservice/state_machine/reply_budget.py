@@ -1,8 +1,8 @@
 """Charges the replies to one client's commands, which run together, to the node's memory (node/reply_memory).
 
 A pipeline or a transaction of a few kilobytes can ask for gigabytes. So the replies are counted, and the node is asked
-for room at every megabyte. Without room, further reads are refused without being run. The same holds beyond
-``bytes_max`` if the commands only read. The reply to a write is dropped only if the process would otherwise die.
+for room at every megabyte. If the commands only read, further ones are refused without room, or beyond ``bytes_max``.
+If any of them writes, it may delete what the others have read. Then no reply is given up unless the process would die.
 
 A long read is also stopped at one of its pauses. The code that resumes it checks ``may_refuse`` and a ``ReadGrowth``.
 
@@ -82,18 +82,24 @@ class _Unlimited:
         return False
 
 
+def _has_room(meter: Meter, taken_bytes: int, more_bytes: int = 0, *, is_writing: bool) -> bool:
+    return not meter.would_die(taken_bytes, more_bytes) if is_writing else meter.has_room(taken_bytes, more_bytes)
+
+
 class ReadGrowth:
     """By how much the process has grown during one long read. That includes what the read needs besides its reply."""
 
-    def __init__(self, meter: Meter) -> None:
+    def __init__(self, meter: Meter, *, is_writing: bool = False) -> None:
+        # is_writing: whether a write that cannot be undone has been sent together with the read.
         self._meter = meter
+        self._is_writing = is_writing
         self._lowest_bytes = maxsize
 
     def has_room(self) -> bool:
         """Return whether the read may go on. The growth counts from the first call."""
         resident_bytes = self._meter.resident_bytes()
         self._lowest_bytes = min(self._lowest_bytes, resident_bytes)
-        return self._meter.has_room(resident_bytes - self._lowest_bytes)
+        return _has_room(self._meter, resident_bytes - self._lowest_bytes, is_writing=self._is_writing)
 
 
 class ReplyBudget:
@@ -161,20 +167,17 @@ class ReplyBudget:
         if self.left <= NO_CLIENT or self.is_replicated or (allowed_bytes := self.allowed_bytes) < 0:
             return False
         taken_bytes = self.taken_bytes
-        if not self.meter.has_room(taken_bytes):
+        if not _has_room(self.meter, taken_bytes, is_writing=self.is_writing):
             return False
         self.left = min(STEP_BYTES, allowed_bytes)
         self._granted_bytes = taken_bytes + self.left
         return True
 
-    @property
-    def must_drop(self) -> bool:
-        """Whether the reply to a write cannot be kept, although ``extend`` has failed."""
-        return self.left <= NO_CLIENT or self.is_replicated or self.meter.would_die(self.taken_bytes)
-
     def has_room_for(self, size_bytes: int) -> bool:
         """Return whether a read may take so much memory at once."""
-        return size_bytes < STEP_BYTES or self.meter.has_room(self.taken_bytes, size_bytes)
+        return size_bytes < STEP_BYTES or _has_room(
+            self.meter, self.taken_bytes, size_bytes, is_writing=self.is_writing
+        )
 
     def check_room(self, size_bytes: int) -> None:
         """Raise NoMemoryForReply if the running command is a read that may not take so much memory at once."""

@@ -23,6 +23,7 @@ from typing import Final
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, Variants, changes_from
 from kvservice.commands.internal.run_once import digest_for, has_data, logged_spec, run_once, slot_of_retry
+from kvservice.commands.internal.txn import TXN, commands_in
 from kvservice.errors import NotAppliedError, NotWithShards, RequestError, ScriptStopped
 from kvservice.keyspace.slots import NO_SLOT
 from kvservice.protocol.reply import OK, ErrorReply, Reply
@@ -81,6 +82,14 @@ def _encoded_to_hold(context: Context, reply: Reply, bytes_max: int) -> bytes:
     return encode_replies([reply])
 
 
+def _without_draft(table: CommandTable, spec: CommandSpec, command: Args) -> tuple[CommandSpec, Args]:
+    """Return a TXN without Lua as it is sent below feature level 9, so that a retry after the upgrade matches."""
+    if command[0] != TXN.scripted:
+        return spec, command
+    command = [TXN.name_for({logged_spec(table, each) for each in commands_in(command)}), *command[1:]]
+    return logged_spec(table, command), command
+
+
 def _without_effect(spec: CommandSpec) -> tuple[type[Exception], ...]:
     """Return the errors after which Lua has changed nothing. A script may have written before NotWithShards."""
     return (NotAppliedError, ScriptStopped, *([NotWithShards] if spec.name.startswith("function|") else []))
@@ -97,7 +106,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
 
     def run_scripted(context: Context, args: Args) -> Several:
         spec, command = inner(args)
-        request_id, arguments = args[1], digest_for(context, spec, command)
+        request_id, arguments = args[1], digest_for(context, *_without_draft(table, spec, command))
         if (first := context.request_ids.first_reply(request_id, arguments)) is not None:
             return Several([], [], first[0], [])
         replies: list[Reply] = []

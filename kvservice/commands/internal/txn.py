@@ -24,8 +24,9 @@ from kvservice.commands.internal.versions import has_version
 from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.returned_data import has_short_replies
+from kvservice.protocol.returned_data import has_short_replies, needs_entry
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
+from kvservice.state_machine.behaviour_levels import REPLIES_ARE_HELD_FOR_RETRIES
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.slot_check import with_home
 from kvservice.state_machine.tables.leases import LeaseTable
@@ -77,15 +78,21 @@ def _digest_and_read(key: bytes, text: bytes) -> tuple[str, Args]:
 
 
 def composed(
-    comparisons: Sequence[Comparison], specs: Sequence[CommandSpec], if_so: Sequence[Args], if_not: Sequence[Args]
+    comparisons: Sequence[Comparison],
+    specs: Sequence[CommandSpec],
+    if_so: Sequence[Args],
+    if_not: Sequence[Args],
+    level: int = 0,
 ) -> Args:
-    """Return the REDAN.TXN that runs ``if_so`` or ``if_not``; ``specs`` are the specs of both."""
+    """Return the REDAN.TXN that runs ``if_so`` or ``if_not``; ``specs`` are the specs of both.
+
+    A caller whose commands may have long replies gives the feature level. Below 9 they do not run on a draft, because a
+    leader of 0.7.0 would take the retry in one form for another command than the first attempt in the other.
+    """
     name, count = TXN.name_for(set(specs)), len(if_so)
-    if name in (TXN.writing, TXN.growing) and not (
-        has_short_replies(specs[:count], if_so) and has_short_replies(specs[count:], if_not)
-    ):
-        # An internal command may depend on its entry, which a draft does not have yet.
-        name = name if any(spec.name.startswith("redan.") for spec in specs) else TXN.scripted
+    may_draft = level >= REPLIES_ARE_HELD_FOR_RETRIES and name in (TXN.writing, TXN.growing) and not needs_entry(specs)
+    if may_draft and not (has_short_replies(specs[:count], if_so) and has_short_replies(specs[count:], if_not)):
+        name = TXN.scripted
     args = [name, b"%d" % len(comparisons)]
     for comparison in comparisons:
         args += comparison

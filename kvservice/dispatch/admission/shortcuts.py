@@ -38,7 +38,7 @@ from kvservice.node.acl.prefixes import EVERY_KEY, NO_KEY, Prefixes, prefixes_of
 from kvservice.node.acl.rules import User
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.auditing import MANY_KEYS
-from kvservice.protocol.returned_data import has_short_replies
+from kvservice.protocol.returned_data import has_short_replies, needs_entry
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, are_alike
 from kvservice.state_machine.bulk_deletions import bulk_deletions
@@ -214,7 +214,7 @@ class Shortcuts:
 
         ``follows_move``: an unapplied write of the same client moves or copies data.
         """
-        if not any(spec.is_write for spec in specs):
+        if not any(spec.is_write for spec in specs) or needs_entry(specs):
             return False
         machine, lag_entries = self._machine, self._status.node.lag_entries
         is_behind = lag_entries is None or lag_entries > FORWARD_ENTRIES

@@ -92,7 +92,7 @@ class Runner:
         self.turn = TurnBudget(call_soon, self._release_for_turn)
         self.scheduler = SliceScheduler(call_later, is_turn_used_up=lambda: self.turn.is_used_up)
         machine.claim_time_to_read = self._claim_time_to_read
-        self.jobs = Jobs(self.scheduler, machine.replies)
+        self.jobs = Jobs(self.scheduler)
         self.long_replies = LongReplies(machine, stats, holds, self._count_long, self.scheduler, self.jobs)
         self.long_entries = LongEntries(machine, self.scheduler, self.turn)
         self.applying: object | None = None

@@ -124,8 +124,6 @@ class ScriptCommands:
         self._written_bytes_max = min(self._host.config.script_write_bytes_max + admitted_bytes, maxsize)
         self._short_bytes = self._refusals.short_bytes
         self.is_short_of_memory = is_short_of_memory
-        # A batch that was given up may have been in the middle of a read.
-        self._replies.may_refuse = False
         self.added_bytes = self._largest_bytes = 0
         """Memory that writes like SETRANGE and COPY have added, and the most that one of them has."""
 
@@ -232,8 +230,10 @@ class ScriptCommands:
             reply = self._run_on_node(spec, args)
         else:
             self._replies.may_refuse = True
-            reply = draft.read(spec, args)
-            self._replies.may_refuse = False
+            try:
+                reply = draft.read(spec, args)
+            finally:
+                self._replies.may_refuse = False
         if not usage.calls:
             self._used.append(usage)
         usage.calls += 1

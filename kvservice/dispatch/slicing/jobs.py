@@ -18,7 +18,7 @@ from kvservice.dispatch.slicing.scheduler import SliceScheduler
 from kvservice.errors import NoMemoryForReply
 from kvservice.keyspace.pausing import Sliced
 from kvservice.protocol.session import Session
-from kvservice.state_machine.reply_budget import ReadGrowth, ReplyBudget
+from kvservice.state_machine.reply_budget import ReadGrowth
 
 SLICE_SECONDS: Final = 0.0
 """In the simulator a slice takes no time, so no write would overtake a job. There it sleeps so long after each."""
@@ -28,15 +28,19 @@ WAIT_SECONDS: Final = 0.02
 class Jobs:
     """The unfinished jobs of one node."""
 
-    def __init__(self, scheduler: SliceScheduler, replies: ReplyBudget) -> None:
+    def __init__(self, scheduler: SliceScheduler) -> None:
         self._scheduler = scheduler
-        self._replies = replies
         self._paused: list[Sliced] = []
         self.pauses = 0
         """How often any job has paused."""
 
     def run(
-        self, session: Session, job: Callable[[], None], then: Callable[[], None], must_wait: Callable[[], bool] = bool
+        self,
+        session: Session,
+        job: Callable[[], None],
+        then: Callable[[], None],
+        growth: ReadGrowth,
+        must_wait: Callable[[], bool] = bool,
     ) -> Generator[float, None, int]:
         """Run a job as a part of a scheduler's task; return how many ns it has taken.
 
@@ -44,7 +48,6 @@ class Jobs:
         while ``must_wait`` returns True.
         """
         slices = Sliced(self._scheduler.is_over)
-        growth = ReadGrowth(self._replies.meter)
         may_refuse = True
 
         def work() -> None:

@@ -60,7 +60,7 @@ class Call:
     ) -> tuple[bool, list[Reply]]:
         """Atomically compare and run one of two command lists. Return whether all comparisons held, and the replies."""
         specs = [self.table.spec_for(command) for command in (*success, *failure)]
-        reply = await self.run(*composed(comparisons, specs, success, failure))
+        reply = await self.run(*composed(comparisons, specs, success, failure, self.machine.level))
         assert isinstance(reply, list)
         has_held, replies = reply
         assert isinstance(replies, list)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tracemalloc
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -165,6 +166,42 @@ def test_pops_of_very_short_elements_beyond_the_output_limit_return_all_of_them(
     node = FakeNode(output_buffer_bytes_max=MB, value_bytes_max=1024, key_bytes_max=100)
     node.run(node.peer(), *[f"RPUSH q{' a' * 1000}"] * 300)
     assert node.run(node.peer(), "MULTI", *["LPOP q 1000"] * 300, "EXEC")[-1] == [[b"a"] * 1000] * 300
+
+
+@pytest.mark.parametrize(
+    ("fill", "lines"),
+    [
+        ([], ["GET big", "DEL big"]),
+        ([f"HSET a f {'v' * 300_000}", "HSET b f v"], ["HGETALL a", "HGETALL b", "DEL a b"]),
+        ([f"RPUSH a{' element' * 30_000}"], ["LRANGE a 0 -1", "DEL a"]),
+    ],
+    ids=["one value", "small keys", "long reply"],
+)
+@pytest.mark.parametrize("is_transaction", [False, True])
+def test_reads_beside_a_deletion_are_answered_although_other_reads_lack_room(node, fill, lines, is_transaction):
+    node.run(node.peer(), "PING", *fill)
+    this_node, peer = node.replica.this_node, node.peer()
+    free_bytes = this_node.budget.evicting_free_bytes + 4 * MB
+    this_node.budget.read_resident_bytes = lambda: this_node.budget.limit_bytes - free_bytes
+    this_node.replies.hold(Mock(taken_bytes=None), free_bytes)
+    assert not this_node.replies.has_room(1)
+    replies = node.run(peer, *(["MULTI", *lines, "EXEC"] if is_transaction else lines))
+    while peer.pending:
+        node.fire_timers()
+        node.turn()
+    replies += peer.taken()
+    assert [type(reply) is ErrorReply for reply in (replies[-1] if is_transaction else replies)] == [False] * len(lines)
+
+
+def test_error_of_a_long_read_leaves_the_other_commands_of_a_drafted_transaction_alone(node):
+    node.run(node.peer(), "JSON.SET document $ [" + ",".join(['{"a":1}'] * 100_000) + "]", "SET job 1")
+    job, error, done = executed(node, "GETDEL job", "JSON.GET document ..a .missing", "SET after 1")
+    assert (job, type(error), done) == (b"1", ErrorReply, OK)
+
+
+def test_index_is_dropped_with_its_keys_beside_a_long_read(node):
+    node.run(node.peer(), "FT.CREATE i PREFIX 1 doc: SCHEMA t TAG", "HSET doc:1 t x")
+    assert executed(node, "LRANGE list 0 -1", "FT.DROPINDEX i DD", "EXISTS doc:1")[1:] == [OK, 0]
 
 
 def test_transaction_that_deletes_what_it_has_read_gets_all_of_it(node):

@@ -4,6 +4,7 @@ import pytest
 
 from kvservice.commands.internal.feature_level import raising
 from kvservice.commands.internal.request_ids import ONCE, wrapped
+from kvservice.commands.internal.txn import composed
 from kvservice.node.commands.registry import TABLE
 from kvservice.state_machine.behaviour_levels import REPLIES_ARE_HELD_FOR_RETRIES
 from kvservice.state_machine.tables import held_replies, request_ids
@@ -75,6 +76,17 @@ def test_reply_of_a_script_is_held_and_a_script_without_room_is_undone():
     replies = [result_of(node.do(*wrapped(TABLE, name, script))) for name in (b"a", b"b", b"c", b"a")]
     assert replies == [f"a{JOB}".encode(), f"b{JOB}".encode(), NO_ROOM, f"a{JOB}".encode()]
     assert node.say("LLEN q") == [1]
+
+
+def test_transaction_that_is_retried_after_the_upgrade_gets_its_first_reply():
+    node, inside = Shard(), [[b"INCR", b"n"], [b"GET", b"n"], [b"GET", b"other"]]
+    replies, names = [], set()
+    for level in (REPLIES_ARE_HELD_FOR_RETRIES - 1, REPLIES_ARE_HELD_FOR_RETRIES):
+        node.do(*raising(level))
+        command = composed([], [*map(TABLE.spec_for, inside)], inside, [], level)
+        names.add(command[0])
+        replies.append(node.do(*wrapped(TABLE, b"id", command)))
+    assert (len(names), replies) == (2, [[1, [1, b"1", None]]] * 2)
 
 
 def test_held_reply_moves_with_its_slot():
