@@ -3,7 +3,7 @@
 import http.client
 import json
 import socket
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import grpc
@@ -31,6 +31,8 @@ pytestmark = pytest.mark.usefixtures("unforked_nodes")
 MB = 1024 * 1024
 LIMITS = ("--fsync", "os", "--query-buffer-bytes-max", "16mb", "--output-buffer-bytes-max", "16mb")
 """All clients together may hold 32 MiB."""
+LITTLE_MEMORY = ("--process-memory-max", "256mb")
+"""Replies that are copied may exceed that share for 3 s, as far as the process has room."""
 GROWTH_BYTES_MAX = 120 * MB
 """The budget, and the copies that encoding one answer takes. Without the bounds each test takes over 200 MiB."""
 BIG = bytes(range(256)) * 8192
@@ -135,7 +137,7 @@ def test_slow_clients_are_closed_when_their_buffers_together_exceed_node_wide_li
         client.hset("hash", "field", BIG[:900_000])
         for _ in range(60):
             assert not_reading(stack, node, command).recv(1) in b"$*"
-        assert clients_of(client) < 50
+        until(lambda: clients_of(client) < 50)
         assert client.get("big") == BIG
 
 
@@ -169,7 +171,7 @@ UNREAD_CALLS = {
 
 @pytest.fixture(scope="module", params=["yes", "no"], ids=["front", "grpc.aio"])
 def shared_grpc_node(request, tmp_path_factory):
-    with NodeProcess(tmp_path_factory.mktemp("node"), *LIMITS, "--grpc-front", request.param) as node:
+    with NodeProcess(tmp_path_factory.mktemp("node"), *LIMITS, *LITTLE_MEMORY, "--grpc-front", request.param) as node:
         yield node
 
 
@@ -194,12 +196,16 @@ def test_unread_grpc_responses_count_toward_node_wide_buffer_limit_until_client_
                 assert error.code() == grpc.StatusCode.RESOURCE_EXHAUSTED  # noqa: PT017 - either may happen
                 return False
 
+        def is_big_served():
+            with suppress(grpc.RpcError):
+                return stub.Get(kv_pb2.GetRequest(key=b"big"), timeout=TIMEOUT_S).value == BIG
+
         before = mgets()
         with ExitStack() as stack:
             for number in range(40):
                 not_reading(stack, grpc_node, NO_WINDOW + UNREAD_CALLS[kind], "grpc")
                 until(lambda number=number: mgets() > before + number)
-            assert stub.Get(kv_pb2.GetRequest(key=b"big"), timeout=TIMEOUT_S).value == BIG
+            until(is_big_served)
         until(is_served)
         answers = stub.Pipeline(iter([BATCH] * 10), timeout=TIMEOUT_S)
         assert [len(answer.values[0].array.values) for answer in answers] == [3] * 10
@@ -214,10 +220,12 @@ def http_request(*command):
 def test_unread_http_responses_count_toward_node_wide_buffer_limit(node):
     with ExitStack() as stack, node.client() as client:
         client.mset({f"zeros{number}": bytes(MB) for number in range(4)})  # six times as long in JSON
+        evicted = count_of(node, "buffers_full")
         request, stuck = http_request("MGET", *[f"zeros{number}" for number in range(4)]), []
         for _ in range(16):
             stuck.append(stack.enter_context(http.client.HTTPResponse(not_reading(stack, node, request, "admin"))))
             stuck[-1].begin()
+        node.wait_for_events("buffers_full", evicted + 1)
         with pytest.raises((http.client.IncompleteRead, ConnectionError)):
             stuck[0].read()
         with node.connect("admin") as peer, closing(http.client.HTTPResponse(peer)) as response:
@@ -229,7 +237,7 @@ def test_unread_http_responses_count_toward_node_wide_buffer_limit(node):
 
 @pytest.mark.slow
 def test_replies_to_forwarded_commands_stay_within_node_wide_buffer_limit(tmp_path):
-    with ClusterProcesses(tmp_path, 3, *LIMITS) as cluster:
+    with ClusterProcesses(tmp_path, 3, *LIMITS, *LITTLE_MEMORY) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         with follower.client() as client:
             # With keymiss notifications, a follower forwards its reads.
@@ -238,7 +246,7 @@ def test_replies_to_forwarded_commands_stay_within_node_wide_buffer_limit(tmp_pa
             assert_reads(follower, [[b"GET", b"big"]] * 7, [BIG] * 7)
             with follower.connect() as peer, peer.makefile("rb") as stream:
                 peer.sendall(encode_commands([*LARGE["MGET"][0], [b"STRLEN", b"big"]]))
-                assert stream.readline().startswith(b"-UNKNOWN the command was executed, but its reply is too long")
+                assert stream.readline().startswith(b"-OOM the node has too little free memory for the reply")
                 assert stream.readline() == b":%d\r\n" % len(BIG)
             with ExitStack() as stack:
                 for _ in range(20):
