@@ -127,7 +127,7 @@ class Mixer(Client):
         # Writes with request ids are passed on as a whole only if they come alone, as they do from gRPC.
         is_alone = self._next[0][0] == versions.GIVE or all(map(_is_set_once, self._next))
         count = 0 if is_alone else self._random.randint(1, PARTS_MAX)
-        # Nor does it grant, renew or revoke a lease beside a script.
+        # Nor does it grant, renew or revoke a lease beside a script or a transaction, which may run on a draft.
         has_scripts = self._next[0][0] not in (leases.GRANT, leases.SET)
         parts = [self._part(has_scripts) for _ in range(count)]
         others = [(kind, asked, args) for kind, plan in parts for asked, args in plan]
@@ -146,7 +146,7 @@ class Mixer(Client):
         draw = self._random.random()
         if draw < 0.25:
             return "", super()._plan()
-        if draw < 0.55:
+        if draw < 0.55 or not has_scripts:
             return "", [(None, args) for args in self._unchecked(has_scripts)]
         asked = self._ledger.transaction(self.name)
         commands = [*asked.commands]
@@ -155,7 +155,7 @@ class Mixer(Client):
             commands += self._random.choice(
                 ([[b"SADD", b"pool", b"a", b"b", b"c"], [b"SPOP", b"pool"]], [[b"BLPOP", b"waited", b"0"]])
             )
-        if draw < 0.8 or not has_scripts:
+        if draw < 0.8:
             return "several", [(None, [b"MULTI"]), *((None, args) for args in commands), (asked, [b"EXEC"])]
         call = self._random.choice(([b"EVAL", COMMANDS], [b"EVALSHA", COMMANDS_SHA], [b"FCALL", b"commands"]))
         keys = self._random.choice(((), asked.cell.keys))
