@@ -220,12 +220,12 @@ def http_request(*command):
 def test_unread_http_responses_count_toward_node_wide_buffer_limit(node):
     with ExitStack() as stack, node.client() as client:
         client.mset({f"zeros{number}": bytes(MB) for number in range(4)})  # six times as long in JSON
-        evicted = count_of(node, "buffers_full")
+        evicted = client.info("stats")["evicted_clients"]
         request, stuck = http_request("MGET", *[f"zeros{number}" for number in range(4)]), []
         for _ in range(16):
             stuck.append(stack.enter_context(http.client.HTTPResponse(not_reading(stack, node, request, "admin"))))
             stuck[-1].begin()
-        node.wait_for_events("buffers_full", evicted + 1)
+        until(lambda: client.info("stats")["evicted_clients"] > evicted)
         with pytest.raises((http.client.IncompleteRead, ConnectionError)):
             stuck[0].read()
         with node.connect("admin") as peer, closing(http.client.HTTPResponse(peer)) as response:

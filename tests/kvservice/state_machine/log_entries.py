@@ -335,6 +335,7 @@ class EntriesOfLevel4(Entries):
             "redan.offer.return": lambda: [b"REDAN.OFFER.RETURN", self._offered()],
             "redan.unwait.left": lambda: [b"REDAN.UNWAIT.LEFT", self._recent(self._waits), self._recent(self._waits)],
             "redan.resume": self._resume,
+            "redan.once.hold": lambda: [b"REDAN.ONCE.HOLD", self._unique(), b"d", encode_replies([b"v"]), b"-1"],
             "redan.delivered": lambda: [
                 b"REDAN.DELIVERED",
                 self.pick(LIVES),

@@ -116,9 +116,8 @@ def compared(seed):
         if seed == INDEX_SEED:
             commands += map(words, ["SELECT 0", "FT.CREATE i SCHEMA n NUMERIC", "FT.ALIASADD al i"])
         if seed == ARRAY_SEED:
-            commands += map(
-                words, ["JSON.SET array $ [1,2,3] NX", "JSON.ARRAPPEND array $ 4", "JSON.ARRTRIM array $ 1 3"]
-            )
+            commands += map(words, ["JSON.SET array $ [1,2,3] NX", "JSON.ARRAPPEND array $ 4"])
+            commands += map(words, ["JSON.ARRINSERT array $ 0 5", "JSON.ARRTRIM array $ 1 3"])
         stamp_ms += entries.pick([0, 1, 20, 200])
         if seed == CLOCK_SEED and number % 25 == 10:
             commands = [words("REDAN.NEEDS.NEWER.VERSION.8 8"), words("REDAN.TIME.AHEAD 6000")]
