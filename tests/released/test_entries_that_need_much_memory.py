@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import resource
 import tracemalloc
-from contextlib import suppress
 from random import Random
 
 import pytest
@@ -86,10 +85,10 @@ def test_transactions_needing_gigabytes_of_memory_return_errors_and_node_survive
         assert replies[:4] == [0] * 4
         assert {type(reply) for reply in replies[4:]} == {redis.OutOfMemoryError}
         client.delete("day:0", "day:1")
-        # The node may also close a connection that does not read the remaining replies fast enough.
-        with suppress(redis.ConnectionError):
-            assert "output_buffer_bytes_max" in str(send(client, READS, is_transaction=True)[-1])
+        with pytest.raises(redis.ResponseError, match="nothing was done"):
+            send(client, READS, is_transaction=True)
         node.kill()
-        assert LimitedNode(node).start().get("a") == b"1"
+        client = LimitedNode(node).start()
+        assert (client.get("a"), client.strlen("big")) == (None, 10 * MB)
     finally:
         node.kill()

@@ -24,7 +24,7 @@ def returns_a_partly_applied_call() -> Iterator[None]:
     with (
         edited(Connections, "_begins_call", "session.deferred > 0", f"{is_forwarded} or session.deferred > 0"),
         edited(Connections, "_reason_to_wait", "not self._router.", f"{is_forwarded} or not self._router."),
-        edited(RemoteSession, "complete", "part.may_change_data", "False"),
+        edited(RemoteSession, "complete", "submission.has_written", "False"),
     ):
         yield
 

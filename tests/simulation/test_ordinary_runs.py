@@ -26,7 +26,8 @@ def test_simulator_seeds_vary_every_simulation_setting_and_server_limit():
     unused = {name for name, usual in ANY._asdict().items() if all(getattr(each, name) == usual for each in drawn)}
     drawn_by_the_world = {"nodes", "fault_mean_us", "fault_seconds", "pause_us", "first_level"}
     # Imports have runs of their own (test_imports.py), because the models of most clients do not know READONLY.
-    assert unused == drawn_by_the_world | {"shards", "adopts", "keyless_clients", "imports", "restores"}
+    # So do drainers (test_drained_lists.py), whose limits on replies are too small for the other clients.
+    assert unused == drawn_by_the_world | {"shards", "adopts", "keyless_clients", "imports", "restores", "drainers"}
     assert {name for each in drawn for name, _ in each.thresholds} == {*SMALL_VALUES, *SMALL_INDEX_VALUES}
 
 

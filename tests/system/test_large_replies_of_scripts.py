@@ -22,7 +22,7 @@ MANY_BIG = b"local keys = {} for at = 1, 500 do keys[at] = 'big' end "
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    limits = ("--script-memory-max", LIMIT, "--output-buffer-bytes-max", LIMIT)
+    limits = ("--script-memory-max", LIMIT, "--output-buffer-bytes-max", LIMIT, "--process-memory-max", "512mb")
     with NodeProcess(tmp_path_factory.mktemp("node"), "--fsync", "os", *limits) as running:
         yield running
 
@@ -58,8 +58,8 @@ def test_script_fails_when_command_reply_exceeds_script_memory_limit(connection:
 @pytest.mark.parametrize(
     "command", [[b"EVAL", b"return redis.call('GET', 'big')", b"0"], [b"GETRANGE", b"big", b"1", b"-1"]], ids=repr
 )
-def test_transaction_with_script_is_rejected_when_replies_exceed_script_memory_limit(
+def test_transaction_with_script_is_rejected_when_replies_exceed_their_limit(
     connection: Connection, command: list[bytes]
 ) -> None:
     *_, reply = connection.send([[b"MULTI"], [b"EVAL", WRITE, b"0"], *[command] * 400, [b"EXEC"]])
-    assert reply.startswith(b"-ERR the reply is larger than script_memory_max")
+    assert re.fullmatch(rb"-ERR the reply is larger than .*; nothing was done\r\n", reply)

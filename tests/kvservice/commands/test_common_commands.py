@@ -67,6 +67,8 @@ KEYS = {kind: [b"{%b}%d" % (kind.encode(), number % 2) + b"x" * number for numbe
 class Listener:
     """A mock for a WATCH and for blocked clients. It records the notifications about the keys of interest."""
 
+    popped_keys = ()
+
     def __init__(self) -> None:
         self.interest = Interest(({KEYS[kind][0]: None for kind in ("string", "hash", "set")},), (PrefixIndex(),))
         self.interest.prefixes[0][b"{zset}1"] = None

@@ -176,7 +176,7 @@ async def test_memory_allowed_for_client_buffers_shrinks_near_process_memory_lim
     member.budget.read_resident_bytes = lambda: resident_mb << 20
     connections = [Client(node, b"").connection for _ in range(20)]
     for connection in connections:
-        connection.count_coming(10 << 20)
+        member.buffers.hold(connection, 10 << 20)
     assert sum(not connection.is_closed for connection in connections) == kept
 
 

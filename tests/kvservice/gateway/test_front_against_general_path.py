@@ -247,8 +247,7 @@ def test_brpop_in_c_extension_is_retried_after_uncertain_commit_only_if_it_poppe
     for _ in range(3):
         member.settle()
         node.fire_timers()
-    reply = worker.taken()
-    assert reply.startswith(b"-UNKNOWN") if fate == "skipped by a snapshot" else reply == job(b"first")
+    assert worker.taken() == job(b"first")
     assert member.ask(worker, "LRANGE q 0 -1") == b"*1\r\n$6\r\nsecond\r\n"
 
 

@@ -35,7 +35,7 @@ async def status_of_a_stream_cancelled_after(iterations):
         await asyncio.Event().wait()
 
     gate = MagicMock(admit=AsyncMock(), open_call=open_call, as_error=lambda _name, error: error)
-    gate.unsent.write = lambda context, message: context.write(message)
+    gate.unsent.write_read = lambda context, message: context.write(message)
     handlers = {"Watch": server_streaming(gate, METHODS["Watch"], watch)}
     server = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler("KV", handlers)])
     port = server.add_insecure_port("127.0.0.1:0")

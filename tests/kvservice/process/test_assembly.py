@@ -18,7 +18,7 @@ from tests.harness.process import ROOT
 
 PLAIN_PLACEHOLDERS = {
     # These belong to one call or one snapshot.
-    "is_obsolete", "control", "on_many_copied",
+    "is_obsolete", "control", "on_many_copied", "count_taken_bytes", "on_accepted",
     # These are built once the log is open, and work without the callback.
     "for_repair", "awaiting_commits", "applying_seconds", "offer_snapshot",
     # Only the simulator replaces the first, and only a node with shards needs the second.

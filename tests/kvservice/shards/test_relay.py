@@ -581,15 +581,12 @@ def test_large_commands_and_replies_are_sent_between_shards_in_pieces(
     assert cluster.client()(f"SET b {'x' * 100}", "GET b") == [OK, b"x" * 100]
 
 
-def test_forwarded_command_returns_error_if_its_reply_exceeds_buffer_limit_of_other_shard(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(cluster.by_number[1].this_node.budget, "client_bytes_max", 2500)
-    client, value = cluster.client(), b"x" * 1000
-    assert client(f"SET b {value.decode()}", *["GET b"] * 3, "INCR {b}2") == [OK, value, value, "UNKNOWN", 1]
-    for link in cluster.by_number[1].shards.links.inbound:
-        link.stream.queued_bytes = 2000
-    assert client("GET b", "INCR {b}2") == ["UNKNOWN", 2]
+def test_relayed_read_is_refused_and_a_pop_is_answered_if_the_other_shard_is_short_of_memory(cluster: Cluster) -> None:
+    client, value = cluster.client(), b"x" * 1_000_000
+    assert client(f"SET b {value.decode()}", "MGET b b b") == [OK, [value] * 3]
+    budget = cluster.by_number[1].this_node.budget
+    budget.read_resident_bytes = lambda: budget.limit_bytes - 4_000_000
+    assert (client("MGET b b b"), client("GETDEL b")) == (["OOM"], [value])
 
 
 def test_reply_that_cannot_be_encoded_for_other_shard_fails_only_its_own_request(cluster: Cluster) -> None:
