@@ -37,6 +37,7 @@ SMALL_LIMITS: Final = (
         "simulation.state.CONFIG",
         CONFIG.model_copy(update={"output_buffer_bytes_max": 2000, "grpc_max_message_bytes": 4000}),
     ),
+    ("state_machine.reply_budget.FIRST_BYTES", 500),
     ("protocol.returned_data.LITTLE_BYTES", 2000),
     ("protocol.returned_data.LITTLE_BYTES_PER_COMMAND", 0),
     ("dispatch.forwarding.forwarded.RESPONSE_BYTES_MAX", 1000),

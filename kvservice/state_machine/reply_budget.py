@@ -32,7 +32,8 @@ from kvservice.state_machine.large_replies import measure
 DEFAULT_BYTES: Final = 256 * 1024 * 1024
 """The default of ``output_buffer_bytes_max``."""
 FIRST_BYTES: Final = 256 * 1024
-"""Replies up to this size are made without asking, so that short reads work however little memory is left."""
+"""Replies up to this size are made without asking, so that short reads work however little memory is left. It is
+below every ``bytes_max`` that the settings allow."""
 STEP_BYTES: Final = 1024 * 1024
 NO_CLIENT: Final = -(1 << 62)
 """Lower than any client's budget can fall."""
@@ -149,7 +150,7 @@ class ReplyBudget:
 
     def renew(self, is_writing: bool = False) -> None:
         """Reset the budget for the next client's commands. Hot path."""
-        self.left = self._granted_bytes = FIRST_BYTES if self.bytes_max > FIRST_BYTES else self.bytes_max
+        self.left = self._granted_bytes = FIRST_BYTES
         self.is_writing = is_writing
 
     @property

@@ -298,12 +298,10 @@ class BlockedClients:
                     client.request.close()
             if self._table.woken(client.name) is not None:
                 self._timers.soon(self._withdraw)
-            elif client.is_in_log:
-                self._end(client.name, b"TIMEOUT")
             # If the command is still in flight, ``_note_waiting`` ends the wait once it has begun. For a move, that is
             # too late, because a push may come in between.
-            elif client.is_move:
-                self._timers.soon(partial(self._end, client.name, b"TIMEOUT"))
+            elif client.is_in_log or client.is_move:
+                self._end(client.name, b"TIMEOUT")
 
     def _withdraw_later(self) -> None:
         if not self._is_withdrawal_due:

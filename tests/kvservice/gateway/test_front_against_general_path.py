@@ -85,7 +85,7 @@ def some_input(rng, pops):
 
 def run_story(member, seed):
     """Yield, after each step of random traffic, all that can be seen of a node."""
-    rng, node, walk = Random(seed), member.node, None
+    rng, node, walk, leaving = Random(seed), member.node, None, []
     # The two servers measure parts separately, so only first parts end at the same command.
     node.replica.pipeline_parts.learn = lambda *_arguments, **_options: None
     operator, subscriber, *clients = [member.connect() for _ in range(10)]
@@ -102,8 +102,16 @@ def run_story(member, seed):
             commands = some_input(rng, POPS if node.config.maxmemory == 1 else POPS + MOVES)
             client.send(commands)
             if commands[0][0].upper().startswith((b"B", b"XREADGROUP")) and rng.random() < 0.3:
-                client.leave() if rng.random() < 0.3 else client.send([[b"PING"]])
+                if rng.random() >= 0.3:
+                    client.send([[b"PING"]])
+                elif commands[0][0] in (b"BRPOPLPUSH", b"BLMOVE"):
+                    leaving.append(client)
+                else:
+                    client.leave()
         member.turn()
+        # The end of a move is logged at once, and the front notices a closed connection a turn earlier.
+        while leaving:
+            leaving.pop().leave()
         if rng.random() < 0.1:
             # The proposed entry is applied all the same, but as ordinary calls.
             node.lead("n1", node.driver.term + 1, is_leader=True)

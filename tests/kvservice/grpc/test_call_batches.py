@@ -171,6 +171,7 @@ async def test_replies_of_one_batch_do_not_count_against_each_other(monkeypatch)
     async with serving() as (node, client):
         await client.execute(b"RPUSH", b"list", *[bytes(3000)] * 4)
         node.machine.replies.bytes_max = 4000
+        monkeypatch.setattr("kvservice.state_machine.reply_budget.FIRST_BYTES", 4000)
         polls = Polls(node, monkeypatch)
         reads = [lambda: client.kv.ListRange(kv_pb2.ListRangeRequest(key=b"list", stop=0))] * 4
         pops = [lambda: client.kv.ListPop(RIGHT["ListPop"])] * 4

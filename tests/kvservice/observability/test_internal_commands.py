@@ -23,7 +23,7 @@ HIDDEN = """
     backup clients countinslot databases default.user delivered evicted expired give hear hexpired inspect keysinslot
     known lease.access lease.borrow import.close import.open leader.unwatch lease.passed library lock.leave
     needs offer once.answer position restored script sdrained settings shard spopped together unwait unwatch
-    once.hold time unwatched user users valuedigests voter watched
+    once.hold resume time unwatched user users valuedigests voter watched
 """
 
 
