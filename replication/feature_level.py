@@ -25,7 +25,7 @@ that applies entries or reads stored data may ask for a lower level.
    its request id may have been forgotten; long replies are dropped before their ids. RESTORE reads every RDB version.
    Only the leader has the keys of WATCH.
 9. A blocking move is never undone, and waits for its client's node. Popped elements that are put back share the fate of
-   their key.
+   their key. The reply to a write with a request id that returns data is held for its retry.
 """
 
 from typing import Final

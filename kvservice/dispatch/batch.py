@@ -56,7 +56,7 @@ class Call(Struct, frozen=True):
 
     @property
     def has_scripts(self) -> bool:
-        """Whether any of the commands runs Lua."""
+        """Whether any of the commands runs on a draft, as Lua does."""
         return self.spec.is_script if self.spec is not None else any(spec.is_script for spec in self.specs)
 
     @property
@@ -66,7 +66,7 @@ class Call(Struct, frozen=True):
 
     @property
     def has_only_scripts(self) -> bool:
-        """Whether all admitted commands run Lua. FUNCTION LOAD does not count: a new leader may still refuse it."""
+        """Whether all admitted commands run on a draft. FUNCTION LOAD does not count: a new leader may refuse it."""
         if (shared := self.spec) is not None and shared.is_script:
             return not shared.deny_oom
         return all(spec is ANSWERED or (spec.is_script and not spec.deny_oom) for spec in self.specs)
