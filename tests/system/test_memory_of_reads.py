@@ -158,7 +158,7 @@ def test_read_of_many_short_elements_is_answered_or_refused_within_the_memory_li
         for line in [*reads, "DUMP k"]:
             head = beginning_of_replies(node, line)
             assert status_bytes(node, "VmHWM") < LIMIT, line
-            assert not head.startswith(b"-") or re.search(b"memory|too (long|large)|exceed", head), (line, head)
+            assert not head.startswith(b"-") or re.search(b"memory|too long|too large|more than", head), (line, head)
             assert beginning_of_replies(node, "SET written 1") == b"+OK", line
 
 
