@@ -21,7 +21,7 @@ from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.simulation.clients import Client, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger, OpenOperation
-from kvservice.simulation.queues import IMPATIENT_SHARE, JOBS, PATIENCE_US, settle
+from kvservice.simulation.queues import IMPATIENT_SHARE, JOBS, PATIENCE_US, SETTLE_SECONDS, settle
 from kvservice.simulation.rules import RuleBroken
 from kvservice.state_machine.behaviour_levels import MOVES_ARE_FINAL
 from kvservice.state_machine.machine import Machine
@@ -182,7 +182,9 @@ def safe_queue_clients(
     return [*clients]
 
 
-def check_safe_queues(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
+def check_safe_queues(
+    clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None], seconds: int = SETTLE_SECONDS
+) -> None:
     """Raise RuleBroken if the state stays wrong although all faults have healed."""
     if (mover := next((client for client in clients if isinstance(client, Mover)), None)) is not None:
-        settle(SAFE_QUEUES, partial(mover.shared.check, db=mover.db), clock, machine)
+        settle(SAFE_QUEUES, partial(mover.shared.check, db=mover.db), clock, machine, seconds)

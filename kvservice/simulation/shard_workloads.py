@@ -21,6 +21,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import hiredis
 
+from kvservice.shards.links import INBOUND_PATIENCE_TICKS
+from kvservice.shards.shards import TICK_SECONDS
 from kvservice.simulation import consumers, drainers, queues, retriers, stream_jobs, swappers
 from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
@@ -42,6 +44,8 @@ if TYPE_CHECKING:
 
 FIELDS_TAG: Final = b"{fields}"
 SUBSCRIBERS: Final = 5
+RELAYED_SETTLE_SECONDS: Final = round(INBOUND_PATIENCE_TICKS * TICK_SECONDS) + queues.SETTLE_SECONDS
+"""The blocked commands that a node has relayed before it lost power end only when its silent link does."""
 QUIET_US: Final = 300_000
 """Nothing is pushed for this long after a taker has left. By then the owner of the list knows."""
 LOSSLESS_FAULTS: Final = ("transfer", "transfer in a move", "late step", "burst in a move")
@@ -91,7 +95,8 @@ def shard_workloads(conditions: Conditions, timeline: Timeline, of_run: OfRun) -
     if count := conditions.workers:
         yield ShardWorkload(queues.working_clients(count, *of_run), (queues.JOBS,), check_queue)
     if count := conditions.movers:
-        yield ShardWorkload(safe_queue_clients(count, *of_run), (queues.JOBS,), check_safe_queues)
+        check = partial(check_safe_queues, seconds=RELAYED_SETTLE_SECONDS)
+        yield ShardWorkload(safe_queue_clients(count, *of_run), (queues.JOBS,), check)
     if count := conditions.consumers:
         yield ShardWorkload(consumers.consumer_clients(count, *of_run), (consumers.KEY,), consumers.check_stream)
     if count := conditions.stream_workers:

@@ -28,8 +28,6 @@ from kvservice.protocol.session import Routing
 from kvservice.protocol.table import Args
 from kvservice.settings.values import HostPort
 from kvservice.shards.goals import even_goal
-from kvservice.shards.links import INBOUND_PATIENCE_TICKS
-from kvservice.shards.shards import TICK_SECONDS
 from kvservice.shards.transport import Receiver, Stream
 from kvservice.simulation.adoption import replace_a_shard
 from kvservice.simulation.clients import Client, ClientSession, Server
@@ -40,12 +38,18 @@ from kvservice.simulation.host import Host
 from kvservice.simulation.keyless_clients import KeylessClient
 from kvservice.simulation.mixers import BALLAST_BYTES
 from kvservice.simulation.process import NodeHost, Process
-from kvservice.simulation.queues import SETTLE_SECONDS, settle
+from kvservice.simulation.queues import settle
 from kvservice.simulation.seeds import with_options_by_seed, with_read_mode_by_seed
 from kvservice.simulation.shard_clients import USED_SLOTS, DeclaringScripter, Filler, Repeater, TaggedLedger
 from kvservice.simulation.shard_rules import ShardRules
 from kvservice.simulation.shard_streams import Routes
-from kvservice.simulation.shard_workloads import FIELDS_TAG, SlotTimeline, shard_workloads, with_workloads_by_seed
+from kvservice.simulation.shard_workloads import (
+    FIELDS_TAG,
+    RELAYED_SETTLE_SECONDS,
+    SlotTimeline,
+    shard_workloads,
+    with_workloads_by_seed,
+)
 from kvservice.simulation.transactors import Transactor
 from kvservice.simulation.workloads import WORKLOADS
 from kvservice.simulation.world import HEAL_SECONDS, World
@@ -401,9 +405,10 @@ class ShardedWorld(Shard):
             if check is not None:
                 check(clients, self.clock, partial(self._machine_with, keys[0]))
         # An element that was offered to a node which has lost power is put back when that node's link times out.
-        seconds = round(INBOUND_PATIENCE_TICKS * TICK_SECONDS) + SETTLE_SECONDS
         for shard in self.shards:
-            settle("every call is answered", shard._unanswered, self.clock, shard._leading_machine, seconds)
+            settle(
+                "every call is answered", shard._unanswered, self.clock, shard._leading_machine, RELAYED_SETTLE_SECONDS
+            )
         for client in self.clients:
             client.is_closing = False
 

@@ -23,6 +23,8 @@ def cluster(tmp_path):
         yield running
 
 
+# The backlog is bounded in processor time, but FT.INFO waits for it by the clock.
+@pytest.mark.alone
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_index_keeps_up_with_a_load_of_texts_at_any_node(cluster, role):
     writer = cluster.leader() if role == "leader" else cluster.followers()[0]

@@ -26,7 +26,7 @@ HOST, PORT, PACKAGE = sys.argv[1], int(sys.argv[2]), sys.argv[3]
 URL: Final = f"redis://{HOST}:{PORT}/0"
 WAIT_S: Final = 60
 RETRIES: Final = 20
-"""Of a job that could not note that it was done."""
+"""Of a job that was not stored, or could not note that it was done."""
 ONCE: Final = {"huey", "rq"}
 """Packages that give no job to a second worker while the first one lives."""
 QUEUED_MAX: Final = 20
@@ -85,7 +85,9 @@ def arq_jobs() -> Iterator[Callable[[int], object]]:
             await worker.close()
 
     def send(number: int) -> object:
-        return asyncio.run_coroutine_threadsafe(pool.enqueue_job("note", number), loop).result(WAIT_S)
+        # A change of leader aborts its WATCH. arq takes that for a duplicate, stores nothing, and returns None.
+        tries = (asyncio.run_coroutine_threadsafe(pool.enqueue_job("note", number), loop) for _ in range(RETRIES))
+        return next(job for each in tries if (job := each.result(WAIT_S)) is not None)
 
     settings, is_over, loop = RedisSettings(HOST, PORT), threading.Event(), asyncio.new_event_loop()
     turning = threading.Thread(target=loop.run_forever)
