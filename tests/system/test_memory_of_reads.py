@@ -51,7 +51,8 @@ ZSET_RANGES = "ZRANGE k 0 -1", "ZREVRANGE k 0 -1", "ZRANGEBYSCORE k -inf +inf", 
 WITH_ALL = "ASC WITHCOORD WITHDIST WITHHASH"
 READS = {
     "keys": (
-        adding("MSET", lambda number: f"a{number} 1 b{number} 1"), ["KEYS *", "SCAN 0 COUNT 100000000", "RANDOMKEY"],
+        adding("MSET", lambda number: " ".join(f"{name}{number} 1" for name in "abcd")),
+        ["KEYS *", "SCAN 0 COUNT 100000000", "RANDOMKEY"],
     ),
     "string": (
         lambda count: [f"SETRANGE k {count * 15} x", f"SETRANGE s {count // 100} x"],

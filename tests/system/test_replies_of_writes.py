@@ -48,12 +48,12 @@ def route(request):
     return node, f"{{{tag}}}"
 
 
-def lists_of_jobs(node, tag, count, jobs=100):
+def lists_of_jobs(node, tag, count, jobs=100, job=JOB):
     """Return the keys of lists with 10 MB each, unless ``jobs`` says otherwise."""
     keys = [f"{tag}{number}" for number in range(count)]
     with node.client() as client:
-        for _ in range(jobs // 20):
-            client.rpush(keys[0], *[JOB] * 20)
+        for _ in range(20):
+            client.rpush(keys[0], *[job] * (jobs // 20))
         assert all(client.copy(keys[0], key) for key in keys[1:])
     return keys
 
@@ -76,7 +76,8 @@ def stub_of(node):
 @pytest.mark.parametrize("beside", first_in_ci(["nothing", "watch", "script"], 2))
 def test_transaction_returns_the_100_mb_that_it_reads_and_deletes(route, beside):
     node, tag = route
-    keys = lists_of_jobs(node, tag, 10)
+    event = b"x" * 1000
+    keys = lists_of_jobs(node, tag, 10, 10_000, event)
     with node.client() as client, client.pipeline() as transaction:
         if beside == "watch":
             transaction.watch(f"{tag}owner")
@@ -85,7 +86,7 @@ def test_transaction_returns_the_100_mb_that_it_reads_and_deletes(route, beside)
             transaction.lrange(key, 0, -1).delete(key)
         if beside == "script":
             transaction.eval("return 1", 1, keys[0])
-        assert [reply.count(JOB) for reply in transaction.execute()[:20:2]] == [100] * 10
+        assert [reply.count(event) for reply in transaction.execute()[:20:2]] == [10_000] * 10
     assert jobs_left(node, keys) == 0
 
 
