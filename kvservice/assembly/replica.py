@@ -167,7 +167,7 @@ class ReplicaParts:
         self._abandoned_import = AbandonedImport(machine, status, timers, client, self.may_expire)
         self._config_changed(frozenset())
 
-        self.watches = ClientWatches(machine, status, ids, timers, client, self.this_node)
+        self.watches = ClientWatches(machine, status, ids, timers, client)
         self.dispatcher.on_watch_used = self.watches.note_use
         self.pubsub = PubSub(config, machine, status, ids, timers, client)
         runner.on_answered.append(self.pubsub.send_messages)

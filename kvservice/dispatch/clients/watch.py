@@ -24,13 +24,13 @@ from kvservice.commands.internal.transactions import (
     UNWATCH_ALL,
 )
 from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
-from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.session import REMOTE, Session
 from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables.watched_keys import SEPARATOR, WatchTable
+from kvservice.state_machine.tables.watched_keys import WatchTable
 from replication.wiring import unconnected
 
 TIDY_SECONDS: Final = 1.0
@@ -48,13 +48,11 @@ class ClientWatches:
         ids: UniqueIds,
         timers: Timers,
         internal: InternalClient,
-        this_node: ThisNode,
     ) -> None:
         self._status = status
         self._ids = ids
         self._timers = timers
         self._internal = internal
-        self._this_node = this_node
         self._replicated = machine.context.tables.of(WatchTable)
         self._here = machine.leader_watches
         self.forget_elsewhere: Callable[[bytes], bool] = unconnected(lambda _watch: False)
@@ -67,8 +65,7 @@ class ClientWatches:
         self._led_term = 0
         """The term in which this node leads, or 0."""
         self._tidied_s = 0.0
-        self._missed_since_s: dict[bytes, float] = {}
-        """For each unreachable node that has watches, when that was first noticed."""
+        self._dead_nodes = DeadNodes(status, ids, timers)
         status.on_leader_change.append(self._leader_changed)
 
     def _leader_changed(self) -> None:
@@ -159,20 +156,11 @@ class ClientWatches:
         self._tidied_s = now_s
         if len(self._replicated) and self._replicated.has_others(self._ids.node, self._ids.incarnation):
             self._ask([UNWATCH_ALL, self._ids.node, self._ids.incarnation])
-        if (len(self._replicated) or len(self._here)) and self._status.node.is_leader:
-            self._forget_missing((self._replicated.nodes() | self._here.nodes()) - {self._ids.node}, now_s)
-
-    def _forget_missing(self, nodes: set[bytes], now_s: float) -> None:
-        group = self._this_node.group
-        alive = {
-            member.name.encode() + SEPARATOR for member in group.members() if group.sighting(member.name).is_active
-        }
-        missed = {node: self._missed_since_s.get(node, now_s) for node in nodes - alive}
-        for node in sorted(node for node, since_s in missed.items() if now_s - since_s >= AWAY_SECONDS):
+        others = (self._replicated.nodes() | self._here.nodes()) - {self._ids.node}
+        for node, _index in self._dead_nodes.among(sorted(others), AWAY_SECONDS):
             self._here.forget_others(node, b"")
             if self._replicated.has_others(node, b""):
                 self._ask([UNWATCH_ALL, node, b""])
-        self._missed_since_s = missed
 
     def _ask(self, command: Args) -> None:
         self._internal.ask(0, [command], lambda _replies: None)

@@ -1,7 +1,8 @@
 """Decides which incarnations (runs of a node's process) are dead, so that their waits and subscriptions can be removed.
 
 Guarantees: a node knows at once that its own earlier incarnations are dead. About other nodes only the leader decides.
-Leaves to the caller: asking several times a second, and removing what the dead incarnations have left behind.
+Only a silence that every call has seen counts.
+Leaves to the caller: asking regularly, also about nobody; removing what the dead incarnations have left behind.
 """
 
 from __future__ import annotations
@@ -31,12 +32,11 @@ class DeadNodes:
 
         Another member is dead once it has been silent for an election timeout plus ``gone_s``.
         """
-        if not self._status.node.is_leader:
-            # The members may respond to another leader meanwhile.
-            self._missing_since_s.clear()
+        # A member that this call does not find silent may respond meanwhile, also to another leader.
+        missing_since_s, self._missing_since_s = self._missing_since_s, {}
         if self._status.refusal is not None:
             return []
-        own = self._ids.incarnation
+        own, now_s = self._ids.incarnation, self._timers.now()
         dead: list[tuple[bytes, int]] = []
         for incarnation in incarnations:
             name, _, _ = incarnation.partition(SEPARATOR)
@@ -46,8 +46,13 @@ class DeadNodes:
                     dead.append((incarnation, self._applied_before_restart()))
             elif incarnation != own and self._status.node.is_leader:
                 last_index = self._status.node.applied_bound_if_silent(name.decode())
-                if self._track_silence(incarnation, last_index, gone_s):
-                    dead.append((incarnation, last_index or 0))
+                if last_index is None:
+                    continue
+                since_s = missing_since_s.get(incarnation, now_s)
+                if now_s - since_s >= gone_s:
+                    dead.append((incarnation, last_index))
+                else:
+                    self._missing_since_s[incarnation] = since_s
         return dead
 
     def is_gone_for_good(self, incarnation: bytes) -> bool:
@@ -72,13 +77,3 @@ class DeadNodes:
             log = cast("Node", self._status.node).raft.log
             return max(last_index, log.last_of_term_at_most(log.last_index, hard_state.term)[0])
         return last_index
-
-    def _track_silence(self, incarnation: bytes, last_index: int | None, gone_s: float) -> bool:
-        """Note whether a node is reachable, which ``last_index`` None means; return whether it now counts as dead."""
-        now_s = self._timers.now()
-        if last_index is None:
-            self._missing_since_s.pop(incarnation, None)
-        elif now_s - self._missing_since_s.setdefault(incarnation, now_s) >= gone_s:
-            del self._missing_since_s[incarnation]
-            return True
-        return False

@@ -134,11 +134,27 @@ def test_leader_removes_watches_of_node_that_stays_down(node: FakeNode, is_repli
     machine.begin_entry(1, 1, 1, b"")
     table.watch(b"gone/7/1", machine.databases[0], [b"a"])
     machine.end_entry()
+    node.driver.missed["gone"] = 0
     for seconds, left in ((2.0, 1), (9.0, 1), (2.0, 0)):
         node.now_s += seconds
         node.replica.watches.tidy()
         settle(node)
         assert len(table) == left
+
+
+def test_two_short_absences_of_a_node_do_not_add_up(node: FakeNode) -> None:
+    for name in (b"away/7/1", b"away/7/2"):
+        table_of(node).watch(name, node.machine.databases[0], [b"a"])
+        node.driver.missed["away"] = 0
+        for _ in range(3):
+            node.now_s += 2
+            node.replica.watches.tidy()
+        assert name in table_of(node)
+        # The node returns, and its client's EXEC ends the only watch.
+        del node.driver.missed["away"]
+        table_of(node).forget([name])
+        node.now_s += 60
+        node.replica.watches.tidy()
 
 
 def test_exec_aborts_when_its_watch_is_missing(node: FakeNode) -> None:
