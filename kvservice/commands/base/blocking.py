@@ -1,3 +1,4 @@
+# cython: nonecheck=True
 """What blocking commands share: the timeout argument, parsed as Redis parses it, and the choice of a key to pop from.
 
 Reference: Redis ``timeout.c``, ``getTimeoutFromObjectOrReply``.

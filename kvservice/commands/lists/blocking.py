@@ -1,3 +1,4 @@
+# cython: nonecheck=True
 """The blocking list commands. Each acts like its non-blocking form, and returns null if there is no element yet.
 
 Blocking the client and running the command again is done by state_machine/tables/blocked_clients. Inside transactions

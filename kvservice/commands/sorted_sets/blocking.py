@@ -1,3 +1,4 @@
+# cython: nonecheck=True
 """The blocking sorted set commands. Each acts like its non-blocking form, and returns null if there is no member.
 
 Guarantees: errors are raised before anything has changed.

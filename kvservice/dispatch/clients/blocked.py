@@ -678,11 +678,11 @@ class BlockedClients:
         lives = self._table.lives
         if self._ids.incarnation not in lives:
             self._fenced_at = self._snapshots, self._machine.configuration
-        with_replies: dict[bytes, None] = {}
+        with_replies: list[bytes] = []
         if self._status.refusal is None:
             self._confirmations.send_if_due()
-            with_replies = {given.wait.life: None for given in self._table.kept}
-        for incarnation, index in self._dead_nodes.among([*lives | with_replies]):
+            with_replies = self._table.lives_with_replies()
+        for incarnation, index in self._dead_nodes.among([*lives | dict.fromkeys(with_replies)]):
             if incarnation in lives:
                 self._declare_dead(incarnation, index)
             elif self._dead_nodes.is_gone_for_good(incarnation):

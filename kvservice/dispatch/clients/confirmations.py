@@ -53,9 +53,9 @@ class Confirmations:
             return
         life = self._ids.incarnation
         now_s = self._timers.now()
-        own = [given for given in self._table.kept if given.wait.name.startswith(life)]
-        index = min([given.entry - 1 for given in own if self._is_open(given.wait.name)], default=self._machine.index)
-        count = len(self.ahead_of_log) + sum([self._confirmed_index < given.entry <= index for given in own])
+        entries, confirmed = self._table.kept_for(life), self._confirmed_index
+        index = min([entries[name] - 1 for name in filter(self._is_open, entries)], default=self._machine.index)
+        count = len(self.ahead_of_log) + sum([confirmed < entry <= index for entry in entries.values()])
         if not count:
             self._due_s = now_s + INTERVAL_SECONDS
         if count < MANY_REPLIES and now_s < self._due_s:

@@ -1,3 +1,4 @@
+# cython: nonecheck=True, annotation_typing=False
 """Blocked clients (BLPOP, XREAD BLOCK, …). They are replicated state, so an entry that adds data also serves them.
 
 When a blocking command finds no data, the client's node proposes it as a ``Wait``. The wait's name identifies the node
@@ -42,9 +43,11 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import islice
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import google_crc32c
+from msgspec import Struct
+from msgspec.structs import replace
 
 from kvservice.errors import Overloaded
 from kvservice.keyspace.pausing import each_of, pause
@@ -123,7 +126,7 @@ LEFT: Final = Status(b"LEFT")
 """The reply to a wait whose node is presumed dead. If the node is alive, it blocks the client again."""
 
 
-class Wait(NamedTuple):
+class Wait(Struct, frozen=True, gc=False):
     """One blocked client."""
 
     name: bytes
@@ -166,7 +169,7 @@ def wait_for(context: Context, spec: CommandSpec, name: bytes, command: Args, wa
     return Wait(name, context.db.index, due_ms, blocking.keys(command), command)
 
 
-class Given(NamedTuple):
+class Given(Struct, frozen=True, gc=False):
     """The reply that a wait received."""
 
     entry: int
@@ -295,7 +298,7 @@ class BlockedClientTable:
             self.on_use()
 
     def _add(self, wait: Wait, cost: int) -> None:
-        name, db, due_ms, keys, command = wait
+        name, db, due_ms, keys, command = wait.name, wait.db, wait.due_ms, wait.keys, wait.command
         self._waits[name] = self._unsummed[name] = wait
         for key in keys:
             if (waits := self._by_place.get((db, key))) is None:
@@ -325,7 +328,7 @@ class BlockedClientTable:
         wait = self._waits.pop(name, None)
         if wait is None:
             return False
-        _name, db, due_ms, keys, command = wait
+        db, due_ms, keys, command = wait.db, wait.due_ms, wait.keys, wait.command
         for key in keys:
             waits = self._by_place.get((db, key))
             # A key can appear twice in the command.
@@ -379,7 +382,7 @@ class BlockedClientTable:
         self.popped.set_back(by_ms, to_ms)
         self._sum_up()
         for wait in each_of([wait for wait in self._waits.values() if wait.due_ms != NEVER_MS]):
-            self._waits[wait.name] = earlier = wait._replace(due_ms=wait.due_ms - by_ms)
+            self._waits[wait.name] = earlier = replace(wait, due_ms=wait.due_ms - by_ms)
             self._digest += earlier.digest - wait.digest
             for key in wait.keys:
                 self._by_place[wait.db, key][wait.name] = earlier
@@ -593,12 +596,13 @@ class BlockedClientTable:
     # -- kept replies -------------------------------------------------------------------------------------------------
 
     def keep_reply(
-        self, context: Context, blocking: Blocking, wait: Wait, reply: Reply, *, may_be_delivered: bool = False
+        self, context: Context, blocking: Blocking, wait: Wait, reply: Reply, may_be_delivered: bool = False
     ) -> None:
         """Keep the reply of the command that has just run, for the case that it cannot be delivered. Hot path."""
         origin, clock = None, context.clock
         if isinstance(reply, list) and blocking.is_pop and context.level >= PUTTING_BACK_FOLLOWS_DELETIONS:
-            origin = self.popped.hold(wait.db, cast("bytes", reply[0]), self.expiry_at_pop, clock.expired_ms)
+            key: bytes = reply[0]  # type: ignore[assignment]
+            origin = self.popped.hold(wait.db, key, self.expiry_at_pop, clock.expired_ms)
         self._keep(Given(context.index, clock.stamp_ms, wait, reply, may_be_delivered, origin))
 
     def _keep(self, given: Given) -> None:
@@ -619,10 +623,19 @@ class BlockedClientTable:
             # The leader may send this reply to the client's node ahead of the entry.
             self.keep_reply(context, spec.blocking, wait, reply, may_be_delivered=True)
 
-    @property
-    def kept(self) -> Sequence[Given]:
-        """The kept replies, except for offers."""
-        return self._given
+    def lives_with_replies(self) -> list[bytes]:
+        """Return the node incarnations that have kept replies, except for offers. Hot path."""
+        lives: dict[bytes, None] = {}
+        life = b""
+        for given in self._given:
+            if not (life and given.wait.name.startswith(life)):
+                life = given.wait.life
+                lives[life] = None
+        return [*lives]
+
+    def kept_for(self, life: bytes) -> dict[bytes, int]:
+        """Return the entry of each kept reply of a node incarnation, except offers, by the wait's name. Hot path."""
+        return {given.wait.name: given.entry for given in self._given if given.wait.name.startswith(life)}
 
     def _take_kept(self, is_taken: Callable[[Given], bool]) -> list[Given]:
         """Remove and return some kept replies, in order."""
@@ -720,7 +733,7 @@ class BlockedClientTable:
         gone = self._take_kept(lambda given: given.wait.life == life and not given.may_be_delivered)
         if level >= POPS_ARE_KEPT_UNTIL_CONFIRMED:
             # The index errs upwards, and the node may be alive. It can still report that a client has left.
-            self._given += [given._replace(may_be_delivered=True) for given in gone if given.entry <= index]
+            self._given += [replace(given, may_be_delivered=True) for given in gone if given.entry <= index]
         offers = [*filter(None, map(self.take_offer, [name for name in self._offers if name.startswith(life)]))]
         return _newest_first([*self._released([given for given in gone if given.entry > index]), *offers])
 
@@ -741,7 +754,7 @@ class BlockedClientTable:
             if given.origin is None or slot_of(given.origin.key) not in slots:
                 return given
             self.popped.release(given.origin)
-            return given._replace(origin=None)
+            return replace(given, origin=None)
 
         self.popped.drop_receipts_in(slots)
         self._given = deque(map(without, self._given))

@@ -1,3 +1,4 @@
+# cython: nonecheck=True, annotation_typing=False
 """What has happened to a key since a blocking command popped elements from it that may yet be put back.
 
 Such elements share the fate of their key, also if the pop has emptied it. They have its expiry time, follow it through
@@ -178,7 +179,7 @@ class PoppedKeys:
 
     def drop_old_receipts(self, stamp_ms: int) -> None:
         """Drop the receipts whose time has come."""
-        while self.receipts and self.receipts[mark := next(iter(self.receipts))][0] <= stamp_ms:
+        while self.receipts and self.receipts[(mark := next(iter(self.receipts)))][0] <= stamp_ms:
             self._drop_receipt(mark)
 
     def receipts_in(self, slots: Container[int]) -> dict[Mark, Origin]:

@@ -186,4 +186,4 @@ def test_every_table_that_stores_a_time_follows_when_it_is_set_back():
     def stores_time(table):
         return re.search(r"(?<!clock\.)\b\w+_ms\b", inspect.getsource(table))
 
-    assert [table for table in TABLE_FORMATS if stores_time(table) and not hasattr(table, "set_back")] == []
+    assert [table for table in TABLE_FORMATS if not hasattr(table, "set_back") and stores_time(table)] == []

@@ -71,7 +71,7 @@ class Scene:
             self.pass_time(INTERVAL_SECONDS)
 
     def kept(self):
-        return len(self.cluster.nodes[self.cluster.leader].machine.tables.of(BlockedClientTable).kept)
+        return len(self.cluster.nodes[self.cluster.leader].machine.tables.of(BlockedClientTable).kept_for(b""))
 
 
 def test_these_tests_cover_every_command_whose_elements_can_be_put_back():
