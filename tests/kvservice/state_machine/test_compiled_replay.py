@@ -97,8 +97,9 @@ def test_log_replay_in_c_extension_adds_string_replies_to_digest_as_python_does(
 def test_string_below_level_3_is_reported_to_blocked_clients_only_where_releases_did(write, before, is_reported):
     observed = at_level(BLOCKED_CLIENTS_HAVE_ONE_ORDER - 1)
     replayed(observed, START_MS, [words("REDAN.WAIT.BLPOP n/1/1 0 BLPOP {t}k 0"), *map(words, before)])
-    waits, reported = observed.machine.ready_keys.waits, []
-    waits.filled = lambda _db, key: reported.append(key)
+    waits = observed.machine.ready_keys.waits
+    # Serving would empty the list of ready keys.
+    observed.machine.ready_keys.serve = lambda: None
     replayed(observed, START_MS, [words(f"{write} {{t}}k a-longer-value")])
-    assert reported == [b"{t}k"] * is_reported
+    assert [*waits.ready] == [(0, b"{t}k")] * is_reported
     assert observed.machine.databases[0].blocked_clients is waits
